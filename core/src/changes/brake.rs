@@ -13,7 +13,7 @@
 
 use crate::overload::rate_factor;
 
-/// The lag at which writes equal deliveries. Braking starts at a third of it, because each round multiplies a flood.
+/// The lag at which writes equal deliveries. Braking starts at two thirds of it, above the longest linger of a batch.
 const TARGET_MICROS: u64 = 1_000_000;
 
 /// One consumer's brake.
@@ -57,8 +57,8 @@ impl Brake {
         self.excused_micros =
             lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
         let last = self.applied.take();
-        let is_used_up = last.is_some_and(|it| head >= it.position);
-        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS / 3 && !is_used_up {
+        let is_used_up = backlog > 0 && last.is_some_and(|it| head >= it.position);
+        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS * 2 / 3 && !is_used_up {
             return;
         }
         let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));

@@ -66,11 +66,12 @@ impl Router {
         self.clients.open_count() + self.http.open_count + outward
     }
 
-    /// The HTTP connections that all others leave to those without a signed call.
+    /// The HTTP connections that all others leave to those without a signed call. Some always remain, or a full router
+    /// would dismiss every new client that is slow to send its first request.
     pub(super) fn connections_for_strangers(&self) -> usize {
-        self.limit
-            .calls_max()
-            .saturating_sub(self.open_connections() - self.http.door.unsigned_count())
+        let (calls_max, others) =
+            (self.limit.calls_max(), self.open_connections() - self.http.door.unsigned_count());
+        calls_max.saturating_sub(others).max(calls_max / 12)
     }
 
     /// Takes a client's new connection, or rejects it.

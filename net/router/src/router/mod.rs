@@ -486,7 +486,7 @@ impl Machine for Router {
                 let ended = self.upstreams.closed(at, now, random);
                 self.ended(ended);
             }
-            None if self.http.owns(conn) => self.http.closed(conn),
+            None if self.http.owns(conn) => self.http.closed(conn, self.now),
             None if self.paths.owns(conn) => self.paths.closed(conn),
             None => self.clients.closed(conn),
         }

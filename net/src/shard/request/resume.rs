@@ -26,6 +26,7 @@ use super::waiting::{Request, Then, Wait};
 use crate::partition::Mark;
 use crate::refusal::Refusal;
 use crate::shard::items::query::Continuation;
+use crate::shard::scheduler::controller::LOADER_WRITES;
 use crate::shard::scheduler::{Class, Lane};
 use crate::shard::{Caller, Shard};
 
@@ -125,7 +126,10 @@ impl Shard {
         if let Wait::Share(lane) | Wait::Stalled(lane) = wait
             && lane.class == Class::Client
             && progress.is_none()
-            && !waiting.may_stall_routed(self.requests.controller.waiting_in(lane))
+            && let ahead = self.requests.controller.waiting_in(lane)
+            // A short wait for the CPU is no reason to refuse a table for another one's backlog.
+            && (matches!(wait, Wait::Stalled(_)) || ahead >= LOADER_WRITES as usize)
+            && !waiting.may_stall_routed(ahead)
             && self.requests.connections.is_router(caller.conn)
         {
             let overload = self.requests.controller.overload(lane, caller.table);

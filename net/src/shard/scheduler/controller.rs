@@ -28,7 +28,7 @@ use super::{Class, Lane};
 /// The default target time.
 pub(crate) const TARGET_MILLIS: u32 = 500;
 /// The concurrency up to which a loader is slowed, but never refused.
-const LOADER_WRITES: u32 = 256;
+pub(in crate::shard) const LOADER_WRITES: u32 = 256;
 /// The part of the target for a write's page reads and quorum, during which it cannot be refused.
 const STARTED_PART: u64 = 3;
 /// The writes of a table that may always have started, which keeps the device busy.
@@ -44,6 +44,8 @@ pub(in crate::shard) struct Entry<T> {
     pub(in crate::shard) since: Nanos,
     /// The table of a timed write that has not started, and so may still be refused.
     pub(in crate::shard) unstarted: Option<u64>,
+    /// The table of a timed write that has started, for example by reading a page, and now waits again.
+    pub(in crate::shard) resumed: Option<u64>,
     pub(in crate::shard) request: T,
 }
 
@@ -79,7 +81,9 @@ struct Queue<T> {
 #[derive(Debug, Default)]
 struct Load {
     writes: u32,
+    /// The writes in lanes that have not started, and those that have.
     unstarted: u32,
+    resumed: u32,
     /// When the writes were last more than [`LOADER_WRITES`].
     exceeded_at: Option<Nanos>,
     /// The lane in which the writes have last waited.
@@ -105,10 +109,11 @@ impl Load {
         (f64::from(writes) * self.nanos.max(1.0) / self.completed) as u64
     }
 
-    /// Whether the started writes are at least `writes_min`, and need longer than `nanos`.
+    /// Whether the started writes are at least `writes_min`, and need longer than `nanos`. Those in a lane do not count,
+    /// because they may stand behind the write that would wait for them.
     #[inline]
     fn has_started_enough(&self, writes_min: u32, nanos: u64) -> bool {
-        let started = self.writes - self.unstarted;
+        let started = self.writes - self.unstarted - self.resumed;
         started >= writes_min && self.nanos_for(started) > nanos
     }
 
@@ -296,6 +301,9 @@ impl<T> Controller<T> {
         if let Some(load) = entry.unstarted.and_then(|it| self.loads.get_mut(&it)) {
             (load.unstarted, load.lane) = (load.unstarted + 1, Some(lane));
         }
+        if let Some(load) = entry.resumed.and_then(|it| self.loads.get_mut(&it)) {
+            load.resumed += 1;
+        }
     }
 
     pub(super) fn begin_pass(&mut self) {
@@ -333,6 +341,8 @@ impl<T> Controller<T> {
                 }
                 Supply::Available => {
                     load.into_iter().for_each(|it| it.unstarted -= 1);
+                    let resumed = first.resumed.and_then(|it| self.loads.get_mut(&it));
+                    resumed.into_iter().for_each(|it| it.resumed -= 1);
                     return queue.entries.pop_front().map(|it| (lane, it));
                 }
             };
@@ -390,7 +400,7 @@ impl<T> Controller<T> {
 
     /// Removes all requests. The caller fails and [ends](Controller::end) them.
     pub(in crate::shard) fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
-        self.loads.values_mut().for_each(|it| it.unstarted = 0);
+        self.loads.values_mut().for_each(|it| (it.unstarted, it.resumed) = (0, 0));
         std::mem::take(&mut self.lanes).into_values().flat_map(|it| it.entries).map(|it| it.request)
     }
 }

@@ -67,8 +67,9 @@ impl Requests {
         let has_started =
             caller.waited_nanos(Stage::PageRead) > 0 || !matches!(request.then, Then::Run(_, None));
         self.waiting.count(wait, &request);
-        let unstarted = (caller.is_timed && !has_started).then_some(caller.table);
-        Entry { since: caller.queued_since(), unstarted, request: (wait, request) }
+        let table = caller.is_timed.then_some(caller.table);
+        let (unstarted, resumed) = if has_started { (None, table) } else { (table, None) };
+        Entry { since: caller.queued_since(), unstarted, resumed, request: (wait, request) }
     }
 
     /// Stops timing a write that waits for an election, a split or a lock, because that is no overload.

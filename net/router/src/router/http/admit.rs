@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use forebay_client::availability::Outcome;
 use forebay_core::message::Kind;
+use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::RetryIds;
 use forebay_dynamodb::http::{Framing, Request, Response};
 
@@ -27,12 +28,12 @@ pub(super) struct LastThrottle {
 
 impl Http {
     /// Handles a client that has closed its connection, or has ended its input. Over TCP, the two look the same at first.
-    pub(super) fn note_hangup(&mut self, conn: ConnId) {
+    pub(super) fn note_hangup(&mut self, conn: ConnId, now: Nanos) {
         if self
             .get(conn)
             .is_some_and(|it| !it.has_input_ended && (it.is_calling() || it.has_input()))
         {
-            self.door.hung_up(conn);
+            self.door.hung_up(conn, now);
         }
     }
 

@@ -13,8 +13,8 @@
 //! An established connection waits in the queue of its last table, so one table's backlog does not delay another.
 //!
 //! A queue in arrival order can grow until all its requests time out, and each timeout brings a new connection. So once
-//! a client has hung up, its queue *sheds* until it is empty: its stale requests are refused unread. While no client
-//! hangs up nothing is refused, because a loader with bounded concurrency only needs to wait.
+//! a client has hung up, its queue *sheds* until it is empty, or for a second at most: its stale requests are refused
+//! unread. While no client hangs up nothing is refused, because a loader with bounded concurrency only needs to wait.
 
 use std::collections::VecDeque;
 
@@ -27,10 +27,12 @@ use crate::machine::ConnId;
 /// The connections that one turn of the event loop polls. A queue with more has a backlog.
 pub(super) const TURN_POLLS: usize = 64;
 /// Strangers get one poll in so many while established connections wait. So does the newest request of a queue whose
-/// oldest are stale, or refusals could take all the time.
+/// oldest are stale, and a write that may be throttled. Otherwise refusals could take all the time.
 const SHARE: u64 = 4;
 /// A request is stale after this wait.
 const STALE_NANOS: u64 = 250 * Nanos::PER_MILLI;
+/// A queue sheds for this long after a hangup.
+const SHED_NANOS: u64 = Nanos::PER_SECOND;
 /// The input that all strangers together may hold.
 const STRANGERS_BYTES_MAX: usize = super::HELD_BYTES_MAX / 2;
 
@@ -71,24 +73,31 @@ struct Visitor {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: VecDeque<(Nanos, ConnId)>,
-    is_shedding: bool,
+    sheds_until: Nanos,
     refused: u64,
+    /// The requests that were polled in time.
+    timely: u64,
 }
 
 impl Queue {
     fn pop(&mut self, now: Nanos) -> Option<Pass> {
-        let is_stale = |at: Nanos| self.is_shedding && now.since(at) > STALE_NANOS;
+        let is_stale = |at: Nanos| now < self.sheds_until && now.since(at) > STALE_NANOS;
         let sheds = is_stale(self.waiting.front()?.0);
         self.refused += u64::from(sheds);
         let takes_newest = sheds && self.refused.is_multiple_of(SHARE);
         let (queued_at, conn) =
             if takes_newest { self.waiting.pop_back() } else { self.waiting.pop_front() }?;
+        self.timely += u64::from(!is_stale(queued_at));
         let verdict = match self.waiting.len() {
             _ if is_stale(queued_at) => Verdict::Refuse,
-            TURN_POLLS.. => Verdict::ServeUnlessThrottled,
+            TURN_POLLS.. if !takes_newest && !self.timely.is_multiple_of(SHARE) => {
+                Verdict::ServeUnlessThrottled
+            }
             _ => Verdict::Serve,
         };
-        self.is_shedding &= !self.waiting.is_empty();
+        if self.waiting.is_empty() {
+            self.sheds_until = now;
+        }
         Some(Pass { conn, queued_at, verdict })
     }
 }
@@ -184,11 +193,16 @@ impl Door {
         queue.waiting.push_back((now, conn));
     }
 
-    /// Notes that the connection's client has given up a request.
-    pub(super) fn hung_up(&mut self, conn: ConnId) {
+    /// Notes that the connection's client has given up a request. A first request waits among the strangers, so their
+    /// queue sheds in any case.
+    pub(super) fn hung_up(&mut self, conn: ConnId, now: Nanos) {
         let Some(table) = self.visitor(conn).map(|it| it.table) else { return };
-        let queue = table.map_or(Some(&mut self.strangers_queue), |it| self.tables.get_mut(&it));
-        queue.into_iter().for_each(|it| it.is_shedding = !it.waiting.is_empty());
+        let own = table.and_then(|it| self.tables.get_mut(&it));
+        for queue in own.into_iter().chain([&mut self.strangers_queue]) {
+            if !queue.waiting.is_empty() {
+                queue.sheds_until = now + SHED_NANOS;
+            }
+        }
     }
 
     /// Whether more strangers wait than one turn polls. Further handshakes would only lengthen that queue.
@@ -274,7 +288,7 @@ mod tests {
                     conns(range).for_each(|it| door.holds(it, (number(mib) << 20) as usize, now))
                 }
                 ["hang", "up", range] => conns(range).for_each(|it| {
-                    door.hung_up(it);
+                    door.hung_up(it, now);
                     door.closed(it);
                 }),
                 ["poll", count] => {
@@ -310,7 +324,8 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_sheds_its_stale_requests_only_from_a_hangup_until_it_is_empty() {
+    fn a_queue_sheds_its_stale_requests_only_from_a_hangup_until_it_is_empty_or_a_second_has_passed()
+     {
         check(
             "0     open 1-20
              0     sign 1-19 for table 1
@@ -323,7 +338,11 @@ mod tests {
              1200  hang up 3
              1200  poll 99 => 20 4! 5! 12 6! 7! 8! 11 9! 10!
              1200  request 1-2
-             2000  poll 99 => 1 2",
+             2000  poll 99 => 1 2
+             2000  request 4-7
+             2500  hang up 4
+             2500  poll 1 => 5!
+             3500  poll 99 => 6 7",
         );
     }
 

@@ -176,13 +176,13 @@ impl Http {
     /// Handles the end of a connection's input. Returns true for an HTTP connection, which still gets the responses to
     /// its requests.
     pub(super) fn input_ended(&mut self, conn: ConnId, now: Nanos) -> bool {
-        self.note_hangup(conn);
+        self.note_hangup(conn, now);
         let ended = self.update(conn, |connection| connection.has_input_ended = true);
         ended.map(|()| self.door.queue(conn, now)).is_some()
     }
 
-    pub(super) fn closed(&mut self, conn: ConnId) {
-        self.note_hangup(conn);
+    pub(super) fn closed(&mut self, conn: ConnId, now: Nanos) {
+        self.note_hangup(conn, now);
         let Some(connection) = self.connections[conn.slot as usize].take() else { return };
         self.open_count -= 1;
         self.door.closed(conn);

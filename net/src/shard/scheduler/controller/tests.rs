@@ -74,8 +74,12 @@ impl Model {
             return (seen.refused, seen.overload) = (seen.refused + 1, Some(overload));
         }
         self.sources.entry(lane).or_default().in_flight += 1;
-        let entry =
-            Entry { since: self.now, unstarted: write.is_timed.then_some(table), request: write };
+        let entry = Entry {
+            since: self.now,
+            unstarted: write.is_timed.then_some(table),
+            resumed: None,
+            request: write,
+        };
         self.controller.push(lane, entry, None);
     }
 
@@ -180,4 +184,27 @@ fn the_controller_decides_as_its_traces_show() {
             None => assert!(out == golden, "{} is now:\n{out}", path.display()),
         }
     }
+}
+
+#[test]
+fn writes_that_return_from_page_reads_do_not_block_the_unstarted_ones_before_them() {
+    let (mut controller, now) = (Controller::<()>::default(), Nanos(0));
+    let lane = Lane { tenant: Tenant(1), class: Class::Client };
+    for number in 0..200 {
+        controller.admit(1, now, now).unwrap();
+        let (unstarted, resumed) = if number < 115 { (Some(1), None) } else { (None, Some(1)) };
+        controller.push(lane, Entry { since: now, unstarted, resumed, request: () }, None);
+    }
+    let started = Started { bottleneck: Bottleneck::PageReads, transit_nanos: 0 };
+    for _ in 0..10 {
+        controller.begin_pass();
+        let mut served = 0;
+        while controller.next(started, |_, _| Supply::Available).is_some() {
+            controller.served(lane, WRITE_COST);
+            served += 1;
+        }
+        (0..served).for_each(|_| controller.end(1, true, now));
+        controller.end_turn(0);
+    }
+    assert!(controller.is_idle() && controller.has_ended_all());
 }
