@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use crate::key::{Facts, Key, Values};
 
+const PARTS_MAX: usize = 64;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Text(String),
@@ -37,7 +39,13 @@ impl Pattern {
             text = after;
         }
         pattern.push(text, has_wildcards);
-        Ok(pattern)
+        // A match costs up to the number of parts for each character, and a session's client writes its own policy.
+        match pattern.0.len() {
+            ..=PARTS_MAX => Ok(pattern),
+            _ => Err(format!(
+                "a value has at most {PARTS_MAX} wildcards, variables and texts between them"
+            )),
+        }
     }
 
     fn push(&mut self, text: &str, has_wildcards: bool) {

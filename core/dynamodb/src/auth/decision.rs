@@ -40,14 +40,14 @@ pub(crate) struct Principal {
 }
 
 impl Principal {
-    /// Whether the principal is a key that has only rights.
+    /// Whether the principal is a key that has rights, and nothing else.
     pub(crate) fn is_plain(&self) -> bool {
-        self.policies.is_empty() && self.session.is_none()
+        self.policies.is_empty() && self.session.is_none() && self.may_list()
     }
 
     /// Whether the principal needs no Allow for the operations that name no table, such as ListTables.
     pub(crate) fn may_list(&self) -> bool {
-        self.is_plain() || self.rights != Rights::default()
+        self.rights != Rights::default()
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Directory {
     /// By name, with their trust policies.
     pub(crate) roles: HashMap<String, (Role, Grants, Arc<Policy>)>,
     /// By [name](Issuer::name_of), with their URLs.
-    pub(crate) issuers: HashMap<String, (String, IssuerKeys)>,
+    pub(crate) issuers: HashMap<String, (u64, String, IssuerKeys)>,
     /// A running call keeps the version that it began with.
     pub(super) resources: Arc<ResourcePolicies>,
     pub(crate) session_keys: Option<SessionKeys>,
@@ -78,9 +78,9 @@ impl Directory {
                     self.roles.insert(name.to_owned(), (role.clone(), grants.clone(), trust));
                 }
                 ("role", _) => _ = self.roles.remove(name),
-                (_, Some(Entry::Issuer(Issuer { url, keys, .. }))) => {
+                (_, Some(Entry::Issuer(Issuer { id, url, keys, .. }))) => {
                     let keys = IssuerKeys::parse(keys).unwrap_or_default();
-                    self.issuers.insert(name.to_owned(), (url.clone(), keys));
+                    self.issuers.insert(name.to_owned(), (*id, url.clone(), keys));
                 }
                 ("issuer", _) => _ = self.issuers.remove(name),
                 ("table", entry) => self.set_resource(name, entry),
@@ -167,7 +167,9 @@ impl Directory {
         let (_, grants, _) = self.roles.get(&claims.role).filter(|it| it.0.id == claims.role_id)?;
         let retry_ids = match &claims.source {
             Source::Key(id) => self.keys.get(id)?.info.retry_ids,
-            Source::Web { issuer, .. } => self.issuers.get(issuer).map(|_| RetryIds::Auto)?,
+            Source::Web { issuer, issuer_id, .. } => {
+                self.issuers.get(issuer).filter(|it| it.0 == *issuer_id).map(|_| RetryIds::Auto)?
+            }
         };
         Some(self.role_session(claims, grants, retry_ids))
     }

@@ -93,6 +93,9 @@ pub struct Role {
 /// An OIDC issuer, whose tokens can be exchanged for sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
+    /// A number that the system group's leader assigns. Sessions name it, so an issuer that is deleted and added again
+    /// does not revive them.
+    pub id: u64,
     /// The claim `iss` of its tokens.
     pub url: String,
     /// Its public keys, as a JWK set.

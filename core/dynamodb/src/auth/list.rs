@@ -171,7 +171,9 @@ impl AccessList {
         }));
         let only_allows = |name: &String| matches!(self.get(&format!("policy/{name}")), Some(Entry::Policy(it)) if !it.document.has_deny);
         let is_undeniable = |(key, grants): &(&AccessKey, &Grants)| {
-            grants.policies.iter().all(only_allows)
+            // Such a server lets any key list the tables.
+            key.info.rights != super::Rights::default()
+                && grants.policies.iter().all(only_allows)
                 && !guarded.iter().any(|table| key.info.rights.allow(Right::Describe, table))
         };
         self.keys().filter(is_undeniable).map(|(key, _)| key.clone()).collect()

@@ -53,6 +53,7 @@ pub(crate) enum Source {
     Key(String),
     Web {
         issuer: String,
+        issuer_id: u64,
         subject: String,
         audience: String,
     },

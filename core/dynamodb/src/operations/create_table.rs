@@ -433,7 +433,8 @@ impl Operation for Create {
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         if self.policy.take().is_some() {
             resource_policy::stored(reply, &self.name)?;
-            return self.start(context);
+            // Every router has a change of access within a second. The table must not exist before that.
+            return Ok(Next::StartAfter { nanos: forebay_core::time::Nanos::PER_SECOND });
         }
         if let Some(settling) = &mut self.settling {
             if let Some(pause) = settling.reply(reply) {

@@ -223,6 +223,12 @@ impl Facts for Asking<'_> {
             (Key::PartitionKey(at), Keys::Parts(values)) => values.get(*at).map(|it| &**it).into(),
             (Key::PartitionKey(_), _) => Values::Absent,
             (Key::Attributes, _) if need.returns_all => Values::Unbounded,
+            // Matching patterns against megabytes of names would hold up the router's thread.
+            (Key::Attributes, _)
+                if need.attributes.iter().map(|it| it.len()).sum::<usize>() > 64 << 10 =>
+            {
+                Values::Unbounded
+            }
             (Key::Attributes, _) => Values::Many(&need.attributes),
             (Key::Select, _) => need.select.into(),
             (Key::ReturnValues, _) => Values::Many(need.return_values),

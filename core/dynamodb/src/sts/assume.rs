@@ -193,6 +193,7 @@ impl Issuing<'_> {
         let judge = |audience: &str| {
             let source = Source::Web {
                 issuer: issuer.clone(),
+                issuer_id: self.directory.issuers.get(&issuer).map_or(0, |it| it.0),
                 subject: identity.sub.clone(),
                 audience: audience.to_owned(),
             };

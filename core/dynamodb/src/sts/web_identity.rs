@@ -107,9 +107,10 @@ impl Identity {
             .ok_or_else(|| invalid("The token is no JWT with the claims iss, sub, aud and exp"))?;
         if let Some(directory) = directory {
             let issuer = directory.issuers.get(&Issuer::name_of(&identity.iss));
-            let issuer = issuer
-                .filter(|(url, _)| url.trim_end_matches('/') == identity.iss.trim_end_matches('/'));
-            let (_, keys) = issuer
+            let issuer = issuer.filter(|(_, url, _)| {
+                url.trim_end_matches('/') == identity.iss.trim_end_matches('/')
+            });
+            let (.., keys) = issuer
                 .ok_or_else(|| invalid("No OpenIDConnect provider found for the token's issuer"))?;
             if !keys.have_signed(token) {
                 return Err(invalid("The token's signature does not match a key of its issuer"));

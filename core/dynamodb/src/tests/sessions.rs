@@ -18,7 +18,7 @@ fn pair(seed: u8) -> Ed25519KeyPair {
 fn issuer(seeds: &[u8]) -> Entry {
     let key = |seed: &u8| json!({ "kty": "OKP", "crv": "Ed25519", "kid": seed.to_string(), "x": BASE64.encode(pair(*seed).public_key()) });
     let keys = json!({ "keys": Vec::from_iter(seeds.iter().map(key)) }).to_string();
-    Entry::Issuer(Issuer { url: ISSUER.to_owned(), keys, source: None })
+    Entry::Issuer(Issuer { id: 1, url: ISSUER.to_owned(), keys, source: None })
 }
 
 fn role(id: &str) -> Entry {

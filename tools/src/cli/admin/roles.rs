@@ -204,7 +204,7 @@ pub(super) fn run_issuers(args: &IssuerArgs, connection: &Connection) -> Result<
             IssuerKeys::parse(&keys).map_err(|problem| Failure::new(Exit::Usage, problem))?;
             change(
                 &cluster,
-                [AccessCommand::PutIssuer(Issuer { url: url.clone(), keys, source })],
+                [AccessCommand::PutIssuer(Issuer { id: 0, url: url.clone(), keys, source })],
             )?;
             console::print(&format!("{}\n", issuer_arn(url)));
         }

@@ -1,7 +1,7 @@
 //! The part of `restore --all` that brings back the access keys, the policies and the rights of certificates.
 
 use forebay_archive::{Archive, ClusterId};
-use forebay_dynamodb::auth::{AccessCommand, AccessKey, Change, Entry, Grants, Rights};
+use forebay_dynamodb::auth::{AccessCommand, AccessKey, Change, Entry, Grants, Resource, Rights};
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::rights::{Limit, Policy, RightsCommand};
 use forebay_net::tls::Role;
@@ -19,6 +19,8 @@ use crate::cli::admin::offer_session_key;
 pub(super) struct Archived {
     keys: Vec<(AccessKey, Grants)>,
     entries: Vec<Entry>,
+    /// The names of deleted entries.
+    deleted: Vec<String>,
 }
 
 impl Archived {
@@ -34,6 +36,9 @@ impl Archived {
                 keys.map(|all| all.into_iter().map(|key| (key, Grants::default())).collect());
             return Ok(keys.map(|keys| Archived { keys, ..archived }));
         };
+        archived
+            .deleted
+            .extend(changes.iter().filter(|it| it.entry.is_none()).map(|it| it.name.clone()));
         for entry in changes.into_iter().filter_map(|it| it.entry) {
             match std::sync::Arc::unwrap_or_clone(entry) {
                 Entry::Key(key, grants) => archived.keys.push((key, grants)),
@@ -42,6 +47,12 @@ impl Archived {
             }
         }
         Ok(Some(archived))
+    }
+
+    /// Whether the table or its streams had a resource policy that the archive no longer has.
+    pub(super) fn has_lost_policy(&self, table: &str) -> bool {
+        let name = |is_stream| Resource { table: table.to_owned(), is_stream }.entry_name();
+        [false, true].map(name).iter().any(|it| self.deleted.contains(it))
     }
 
     /// Restores the policies and issuers, and the resource policies of these tables. No table or key may exist before

@@ -363,8 +363,8 @@ impl Credentials {
             }
             (Entry::Policy(new), Some(Entry::Policy(old))) => new.document == old.document,
             (Entry::Resource(new), Some(Entry::Resource(old))) => new.document == old.document,
-            (Entry::Issuer(new), Some(Entry::Issuer(old))) if new.source.is_some() => {
-                new.source == old.source
+            (Entry::Issuer(new), Some(Entry::Issuer(old))) => {
+                new.source == old.source && (new.source.is_some() || new.keys == old.keys)
             }
             (new, Some(old)) => new == old,
         };
@@ -391,7 +391,7 @@ impl Credentials {
     }
 }
 
-fn check_issuer(Issuer { url, keys, source }: &Issuer) -> Result<(), String> {
+fn check_issuer(Issuer { url, keys, source, .. }: &Issuer) -> Result<(), String> {
     let is_valid = |url: &str| {
         url.starts_with("https://")
             && url.len() <= URL_BYTES_MAX
@@ -476,13 +476,19 @@ pub fn run(
             Some(credentials.new_role(id, name, trust, session_seconds_max)?)
         }
         AccessCommand::PutIssuer(issuer) => {
-            Some(check_issuer(&issuer).map(|()| Entry::Issuer(issuer))?)
+            check_issuer(&issuer)?;
+            let id =
+                match credentials.access.get(&format!("issuer/{}", Issuer::name_of(&issuer.url))) {
+                    Some(Entry::Issuer(stored)) => stored.id,
+                    _ => credentials.next_revision(context, now),
+                };
+            Some(Entry::Issuer(Issuer { id, ..issuer }))
         }
         AccessCommand::RefreshIssuer(issuer) => {
             check_issuer(&issuer)?;
             let stored =
                 credentials.access.get(&format!("issuer/{}", Issuer::name_of(&issuer.url)));
-            matches!(stored, Some(Entry::Issuer(it)) if it.source == issuer.source)
+            matches!(stored, Some(Entry::Issuer(it)) if it.id == issuer.id && it.source == issuer.source)
                 .then_some(Entry::Issuer(issuer))
         }
         AccessCommand::Grant { to, add, detach, untag } => {

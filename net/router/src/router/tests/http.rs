@@ -154,7 +154,7 @@ pub(super) fn signed_request() -> (&'static str, AccessKey, fn() -> u64) {
         id,
         name,
         created_unix_seconds: 0,
-        rights: Rights::default(),
+        rights: Rights { read: vec!["another".to_owned()], ..Rights::default() },
         retry_ids: Default::default(),
     };
     let key = AccessKey { info, secret: "0123456789012345678901234567890123456789".into() };
