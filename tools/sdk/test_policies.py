@@ -5,6 +5,7 @@ import functools
 import json
 import os
 import re
+import shutil
 import ssl
 import subprocess
 import sys
@@ -21,7 +22,7 @@ import boto3
 from botocore import UNSIGNED, xform_name
 from botocore.config import Config
 from stored import FAKETIME
-from support import CLIENTS, Case, Dev, definition, eventually, forebay
+from support import CLIENTS, Case, Dev, definition, dev_directory, eventually, forebay
 from test_indexes import attributes, index
 from test_model import OPERATIONS, listed, sample
 from test_production import Cluster, error_of
@@ -458,9 +459,12 @@ class Policies(Case):
         self.assertFalse(key_ids() & first)
 
     def test_dev_enforces_a_policy_file(self) -> None:
-        dev = Dev(
-            "--nodes", "1", "--like-dynamodb-local", "--shared-db", "--policy", f"{self.site.directory}/tenant.json"
-        )
+        # `dev` may run as another user, who cannot read the site's directory.
+        directory = dev_directory()
+        self.addCleanup(shutil.rmtree, directory)
+        policy = shutil.copyfile(f"{self.site.directory}/tenant.json", f"{directory}/tenant.json")
+        os.chmod(policy, 0o644)
+        dev = Dev("--nodes", "1", "--like-dynamodb-local", "--shared-db", "--policy", policy)
         self.addCleanup(dev.remove)
         admin = boto3.client("dynamodb", endpoint_url=dev.url, aws_access_key_id="admin", aws_secret_access_key="any")
         admin.create_table(**definition("orders", "N"))
