@@ -11,7 +11,7 @@
 //! |---|---|
 //! | start | A write starts if those that have started will complete within a third of the target time. |
 //! | refuse on arrival | The writes in flight need longer than the target. |
-//! | refuse in the queue | A write has not started, and its time is up. That happens if the rate has fallen. |
+//! | refuse in the queue | A write has had no effect, and its time is up. That happens if the rate has fallen. |
 //!
 //! A write is never refused if its table has at most [`LOADER_WRITES`] in flight for as long as it waits. The
 //! controller keeps nothing about a table without writes in flight.
@@ -207,8 +207,13 @@ impl<T> Controller<T> {
         }
     }
 
-    /// Removes the unstarted writes whose time is up. The caller refuses and [ends](Controller::end) them.
-    pub(super) fn expire(&mut self, now: Nanos) -> Vec<(T, Overload)> {
+    /// Removes the writes whose time is up. The caller refuses and [ends](Controller::end) them. A resumed write gets the
+    /// whole target time, and stays unless it `has_only_read`.
+    pub(super) fn expire(
+        &mut self,
+        now: Nanos,
+        has_only_read: impl Fn(&T) -> bool,
+    ) -> Vec<(T, Overload)> {
         let (mut expired, target_nanos) = (Vec::new(), self.target_nanos);
         for (table, load) in &mut self.loads {
             let Some(exceeded_at) = load.exceeded_at else { continue };
@@ -224,6 +229,12 @@ impl<T> Controller<T> {
             while let Some(entry) = queue.entries.pop_front_if(is_late) {
                 if entry.unstarted == Some(*table) {
                     load.unstarted -= 1;
+                    expired.push((entry.request, overload));
+                } else if entry.resumed == Some(*table)
+                    && now.since(entry.since) > target_nanos
+                    && has_only_read(&entry.request)
+                {
+                    load.resumed -= 1;
                     expired.push((entry.request, overload));
                 } else {
                     queue.passed.push(entry);
@@ -302,7 +313,7 @@ impl<T> Controller<T> {
             (load.unstarted, load.lane) = (load.unstarted + 1, Some(lane));
         }
         if let Some(load) = entry.resumed.and_then(|it| self.loads.get_mut(&it)) {
-            load.resumed += 1;
+            (load.resumed, load.lane) = (load.resumed + 1, Some(lane));
         }
     }
 

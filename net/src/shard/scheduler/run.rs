@@ -159,7 +159,10 @@ impl Shard {
         if self.requests.controller.is_idle() {
             return;
         }
-        for ((wait, mut request), overload) in self.requests.controller.expire(self.groups.now) {
+        let has_only_read = |(_, request): &Queued| matches!(request.then, Then::Run(_, None));
+        for ((wait, mut request), overload) in
+            self.requests.controller.expire(self.groups.now, has_only_read)
+        {
             self.requests.waiting.uncount(wait, &mut request);
             let Request { caller, then: Then::Run(payload, _) } = request else {
                 unreachable!("only requests are queued, never responses")

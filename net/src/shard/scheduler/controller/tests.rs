@@ -104,7 +104,7 @@ impl Model {
             (0..self.due(per_second) + concurrency.saturating_sub(in_flight))
                 .for_each(|_| self.arrive(lane));
         }
-        for (write, overload) in self.controller.expire(self.now) {
+        for (write, overload) in self.controller.expire(self.now, |_| true) {
             let seen = self.end(write, false);
             (seen.expired, seen.overload) = (seen.expired + 1, Some(overload));
         }
