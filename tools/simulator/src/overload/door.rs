@@ -68,14 +68,14 @@ fn a_router_without_enough_cpu_time_keeps_serving_clients_that_time_out() {
     assert!(after.neighbour_gets.p99_micros() < 1_000_000);
 }
 
-/// A backlog's writes are not all refused unread while the shards throttle their table.
+/// A throttled connection's writes are refused unread, so their retries leave the router time for the rest.
 #[test]
 fn a_router_with_a_backlog_keeps_its_overloaded_shards_supplied() {
-    let site = Site { routers: 1, is_https: false, ..Scenario::PRODUCTION.site };
-    let slowdowns = Slowdowns { shards: [50; 3], ..Scenario::PRODUCTION.slowdowns };
-    let (has_index, peak) = (false, Some(450));
-    let mut run =
-        start(Scenario { site, slowdowns, has_index, peak, ..Scenario::PRODUCTION }, IMPATIENT);
-    run.settle(400, 3);
-    assert!(run.phase(400, 8, Disturbance::Nothing).goodput > 0.4);
+    let slowdowns = Slowdowns { shards: [50; 3], routers: 5, ..READS.slowdowns };
+    let (site, operation) = (Site { is_https: false, ..READS.site }, Operation::Put);
+    let writes = Scenario { site, slowdowns, operation, items: 1_000, peak: Some(400), ..READS };
+    let mut run = start(writes, IMPATIENT);
+    run.settle(300, 1);
+    run.settle(400, 2);
+    assert!(run.phase(400, 5, Disturbance::Nothing).goodput > 0.8);
 }

@@ -27,7 +27,7 @@ use crate::machine::ConnId;
 /// The connections that one turn of the event loop polls. A queue with more has a backlog.
 pub(super) const TURN_POLLS: usize = 64;
 /// Strangers get one poll in so many while established connections wait. So does the newest request of a queue whose
-/// oldest are stale, and a write that may be throttled. Otherwise refusals could take all the time.
+/// oldest are stale, or refusals could take all the time.
 const SHARE: u64 = 4;
 /// A request is stale after this wait.
 const STALE_NANOS: u64 = 250 * Nanos::PER_MILLI;
@@ -75,8 +75,6 @@ struct Queue {
     waiting: VecDeque<(Nanos, ConnId)>,
     sheds_until: Nanos,
     refused: u64,
-    /// The requests that were polled in time.
-    timely: u64,
 }
 
 impl Queue {
@@ -87,12 +85,9 @@ impl Queue {
         let takes_newest = sheds && self.refused.is_multiple_of(SHARE);
         let (queued_at, conn) =
             if takes_newest { self.waiting.pop_back() } else { self.waiting.pop_front() }?;
-        self.timely += u64::from(!is_stale(queued_at));
         let verdict = match self.waiting.len() {
             _ if is_stale(queued_at) => Verdict::Refuse,
-            TURN_POLLS.. if !takes_newest && !self.timely.is_multiple_of(SHARE) => {
-                Verdict::ServeUnlessThrottled
-            }
+            TURN_POLLS.. => Verdict::ServeUnlessThrottled,
             _ => Verdict::Serve,
         };
         if self.waiting.is_empty() {

@@ -77,9 +77,9 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
         world.metrics().throttled.get() - before
     };
     let strangers = Vec::from_iter((0..200).map(|_| world.connect_http()));
-    // The last 64 of a queue are no backlog, and every fourth of the others is read.
+    // The last 64 of a queue are no backlog.
     for (conns, operation, table, refused) in [
-        (&writers[..], "PutItem", "users", (200 - 64) / 4 * 3),
+        (&writers[..], "PutItem", "users", 200 - 64),
         (&writers[..64], "PutItem", "users", 0),
         (&writers[..], "GetItem", "users", 0),
         (&writers[..], "PutItem", "others", 0),
@@ -92,7 +92,7 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
         );
     }
     // A retry is refused unread only if the attempt before it was.
-    for (number, refused) in [(2, 0), (1, 102), (2, 102), (3, 102), (5, 0)] {
+    for (number, refused) in [(2, 0), (1, 136), (2, 136), (3, 136), (5, 0)] {
         let attempt = |id| named(invalid("PutItem", "users"), id, number);
         assert_eq!(refused_unread(&mut world, &writers, &attempt), refused, "attempt {number}");
     }
