@@ -213,6 +213,7 @@ fn a_session_works_on_every_router_within_its_policies_until_it_expires() {
 fn a_session_ends_with_its_role_its_issuer_its_cluster_and_the_second_rotation() {
     let session = assume(&mut router(), &token(1, 1, json!({})), "").unwrap();
     let deletion = |entry| Change { entry: None, ..change(0, entry) };
+    let Entry::Issuer(added_again) = issuer(&[1]) else { unreachable!() };
     for (change, lasts) in [
         (change(0, session_keys("c", NOW, &["second", "first"])), true),
         (change(0, session_keys("c", NOW, &["third", "second"])), false),
@@ -220,6 +221,8 @@ fn a_session_ends_with_its_role_its_issuer_its_cluster_and_the_second_rotation()
         (change(0, role("TWO")), false),
         (deletion(role("ONE")), false),
         (deletion(issuer(&[1])), false),
+        (change(0, issuer(&[2])), true),
+        (change(0, Entry::Issuer(Issuer { id: 2, ..added_again })), false),
     ] {
         let mut router = router();
         assert!(put(&mut router, &session, NOW).is_ok());

@@ -68,7 +68,7 @@ fn a_router_without_enough_cpu_time_keeps_serving_clients_that_time_out() {
     assert!(after.neighbour_gets.p99_micros() < 1_000_000);
 }
 
-/// A throttled connection's writes are refused unread, so their retries leave the router time for the rest.
+/// Thousands of connections retry their throttled writes without a limit.
 #[test]
 fn a_router_with_a_backlog_keeps_its_overloaded_shards_supplied() {
     let slowdowns = Slowdowns { shards: [50; 3], routers: 5, ..READS.slowdowns };
