@@ -195,7 +195,7 @@ pub(crate) fn open_files(wanted: u64) -> u64 {
     limits(libc::RLIMIT_NOFILE).rlim_cur.min(wanted)
 }
 
-/// A listening socket whose connections inherit [its options](set_low_latency). A restart on the same port can meet
+/// A listening socket whose connections inherit its options for low latency. A restart on the same port can meet
 /// EADDRINUSE while the old process's ring is torn down, so that is retried for `retry`.
 pub fn listen(addr: SocketAddr, backlog: i32, retry: Duration) -> Result<TcpListener, RingError> {
     let started = Instant::now();
