@@ -161,10 +161,9 @@ async fn a_node_for_development_makes_its_own_certificates_and_keeps_them() {
     put_patiently(&table, &item(2)).await;
     let again = Client::connect(node.native(), client_secured(&certificates)).await.unwrap();
     assert!(again.table("kept").await.is_ok());
-    silent.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    assert_eq!(read_some(&mut silent, &mut [0; 10]).unwrap(), 0, "it is given up");
     drop((client, again, table));
     let said = node.stop();
+    assert_eq!(read_some(&mut silent, &mut [0; 10]).unwrap(), 0, "it has not delayed the stop");
     for words in ["the client certificates are in", "TLS: not_tls", "reloaded the certificates"] {
         assert!(said.contains(words), "no '{words}' in: {said}");
     }

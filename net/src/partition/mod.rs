@@ -5,10 +5,10 @@
 //!   write ─► Partition::propose ─► locks, limits ─► old value ─► one record ─► Log::append ─► slot, index units
 //! ```
 //!
-//! A [`Partition`] lives for one term of leadership. It is loaded before the term's first write (**Rule (logged
-//! settings)**) from the group's *reserved rows*: rows that are not items, such as locks and cursors. A group without
-//! reserved rows needs no `Partition`, so its writes go straight to its [`Log`]. This module knows no connections or
-//! requests: the [shard](crate::shard) lends a `Log` for each call.
+//! A [`Partition`] lives for one term of leadership. It is loaded before the term's first write
+//! (**Rule (logged settings)**) from the group's *reserved rows*: rows that are not items, such as locks and cursors.
+//! A group without reserved rows needs no `Partition`, so its writes go straight to its [`Log`]. This module knows no
+//! connections or requests: the [shard](crate::shard) lends a `Log` for each call.
 //!
 //! | module | job |
 //! |---|---|

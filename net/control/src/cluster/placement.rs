@@ -462,8 +462,8 @@ impl Placement {
     }
 
     /// Whether a shard may delete its `member`, to which no leader sends entries any more. It may if the group is
-    /// deleted. It also may if the group no longer lists the member, and has three storage replicas again (**Rule
-    /// (trimming)**). `written` is the slot of the membership that the system group has stored. That membership must be
+    /// deleted. It also may if the group no longer lists the member, and has three storage replicas again
+    /// (**Rule (trimming)**). `written` is the slot of the membership that the system group has stored, which must be
     /// current too, because an old record could cause the group's members to be created again.
     #[must_use]
     pub fn may_drop(&self, group: GroupId, member: MemberId, written: Slot) -> bool {

@@ -64,7 +64,7 @@ impl Catalog {
         Ok(found)
     }
 
-    /// Fails if the archive's data for `source` may be wrong or incomplete for now. That happens when another history
+    /// Fails if the archive's data for `source` may still be wrong or incomplete. That happens when another history
     /// has written to this cluster's folder, and the cluster has not yet moved to a new folder. For a restore to the
     /// latest time (`is_latest`), it also happens when a deleted table's last writes are not archived yet.
     pub(super) async fn check_current(&self, source: &Source, is_latest: bool) -> Result<()> {

@@ -61,7 +61,7 @@ fn split_refusal(reason: &NotDivided) -> Rejected {
         _ => matches!(reason, NotDivided::NotHere | NotDivided::Damaged | NotDivided::NotNow(_)),
     };
     // The error's own text says that the member is receiving a snapshot. But the member may also be an absent one,
-    // which a log replica replaces for now, so this message is more general.
+    // for which a log replica stands in, so this message is more general.
     let problem = match reason {
         NotDivided::NotNow(NotSplit::Moving { id }) => format!("member {id} has no current copy"),
         _ => reason.to_string(),

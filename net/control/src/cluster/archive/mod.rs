@@ -268,8 +268,8 @@ impl Archiving {
         self.archive().filter(|archive| archive.cluster_id == cluster_id).cloned()
     }
 
-    /// Moves the cluster to a new archive folder, unless the cluster has already left the folder `cluster_id`. **Rule
-    /// (fork).** A cluster and its copy must never write to the same folder.
+    /// Moves the cluster to a new archive folder, unless the cluster has already left the folder `cluster_id`.
+    /// **Rule (fork).** A cluster and its copy must never write to the same folder.
     pub fn fork(
         &mut self,
         context: &mut Context,

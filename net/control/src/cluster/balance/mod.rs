@@ -250,7 +250,7 @@ impl Balance {
     }
 
     /// Records whether the group's incoming member is a *stand-in*: a log replica that votes in place of an absent
-    /// member, and gets no data for now. A stand-in does not make its shard count as busy, so the shard can receive
+    /// member, and gets no data yet. A stand-in does not make its shard count as busy, so the shard can receive
     /// other members meanwhile.
     pub(crate) fn set_stand_in(&mut self, id: GroupId, has_stand_in: bool) {
         if self.groups.get(&id).is_some_and(|it| it.has_stand_in != has_stand_in)

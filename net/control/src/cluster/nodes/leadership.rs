@@ -1,8 +1,8 @@
 //! The cluster's settings for leaders: the lease duration, and the zones that are preferred for leaders.
 //!
 //! These settings are part of the [`Topology`], which a node writes to disk before its shards use it. So a node has
-//! stored the longest lease duration before any of its shards grants a lease of that duration (**Rule (lease
-//! changes)**).
+//! stored the longest lease duration before any of its shards grants a lease of that duration
+//! (**Rule (lease changes)**).
 
 use std::collections::{BTreeMap, BTreeSet};
 
