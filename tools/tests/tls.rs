@@ -162,6 +162,11 @@ async fn a_node_for_development_makes_its_own_certificates_and_keeps_them() {
     let again = Client::connect(node.native(), client_secured(&certificates)).await.unwrap();
     assert!(again.table("kept").await.is_ok());
     drop((client, again, table));
+    // Refusals are logged once a second.
+    let deadline = Instant::now() + PATIENCE;
+    while !node.said().contains("TLS: not_tls") && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     let said = node.stop();
     assert_eq!(read_some(&mut silent, &mut [0; 10]).unwrap(), 0, "it has not delayed the stop");
     for words in ["the client certificates are in", "TLS: not_tls", "reloaded the certificates"] {
