@@ -70,7 +70,7 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    /// A limit that is in force from `now` on.
+    /// Creates the checker for a capacity limit that applies from `now` on.
     pub(super) fn new(now: u64) -> Limit {
         Limit { since: now, levels: [READ_UNITS, WRITE_UNITS].map(|limit| Level::new(limit, now)) }
     }

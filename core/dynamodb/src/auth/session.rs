@@ -45,7 +45,7 @@ pub(crate) struct Claims {
     pub(crate) policy_ids: Vec<(String, u64)>,
 }
 
-/// Who has begun a session, or the first session of a chain.
+/// The access key or web identity that began a session, or the first session of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Source {

@@ -68,7 +68,7 @@ impl Verifier {
         self.directory.keys.len()
     }
 
-    /// Returns who has signed a request of the DynamoDB API. The error is the HTTP response to any other request: one
+    /// Returns the signer of a request of the DynamoDB API. The error is the HTTP response to any other request: one
     /// without a valid signature, or a call of STS.
     pub fn verify(
         &mut self,

@@ -46,7 +46,7 @@ impl IssuerKeys {
         }
         let usable = |key: Value| {
             let key: Jwk = serde_json::from_value(key).ok()?;
-            // Anyone who has read a symmetric key could sign with it.
+            // A JWK set is public, so a symmetric key in it would let any reader sign tokens.
             let is_public = !matches!(key.algorithm, AlgorithmParameters::OctetKey(_));
             let signs = matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature));
             let decoding = DecodingKey::from_jwk(&key).ok().filter(|_| is_public && signs)?;
