@@ -135,7 +135,8 @@ class Triggers(Case):
         write(3, 4)
         split("k3")
         write(5)
-        eventually(lambda: metric(survivor, "lag_seconds") >= 2)
+        # The table's hash is seeded at random, so one process may hold a shard without any of the keys.
+        eventually(lambda: max(metric(it, "lag_seconds") for it in both) >= 2)
         doomed.kill()
         self.function.status = 200
         write(6, 7)
