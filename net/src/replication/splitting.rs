@@ -134,13 +134,16 @@ impl Members {
             None => (founded, epoch),
         };
         let at = At { now, liveness, random: 0 };
-        let keeps_splits = version >= ClusterVersion::SPLITS_WITHOUT_ALL
-            && matches!(member.replica.may_split(terms, at), Err(NotSplit::LeftBehind { .. }))
-            && lineage.is_some_and(Lineage::can_keep_splits);
-        if keeps_splits {
-            terms.passed = Slot(0);
-        }
-        let members = member.replica.may_split(terms, at)?;
+        let (members, keeps_splits) = match member.replica.may_split(terms, at) {
+            // A full lineage forgets splits that the member has missed. The member never creates those children, so
+            // their leaders find it lost when its shard returns, and replace it.
+            Err(NotSplit::LeftBehind { .. }) if version >= ClusterVersion::SPLITS_WITHOUT_ALL => {
+                terms.passed = Slot(0);
+                let keeps_splits = lineage.is_some_and(Lineage::can_keep_splits);
+                (member.replica.may_split(terms, at)?, keeps_splits)
+            }
+            allowed => (allowed?, false),
+        };
         let split = Split::new(epoch, range, members, cut)
             .ok_or(NotDivided::Outside)?
             .with_feed(feed)

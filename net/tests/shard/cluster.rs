@@ -81,6 +81,7 @@ pub(crate) struct Cluster {
     pub(crate) random: SimRandom,
     /// The nodes between which all packets are lost.
     pub(crate) broken_link: Option<[usize; 2]>,
+    config: SimConfig,
     wires: BTreeMap<u64, Wire>,
     next_wire: u64,
     azs: Vec<u16>,
@@ -94,8 +95,7 @@ fn address(port: u16, node: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port + node as u16))
 }
 
-fn empty_disk() -> SimDisk {
-    let config = SimConfig::SMALL;
+fn empty_disk(config: &SimConfig) -> SimDisk {
     let mut disk = SimDisk::new(config.segment_bytes * u64::from(config.segments), 0);
     let end_bytes = 64 * BLOCK_BYTES as u64;
     let grow = DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, offset_bytes: 0, end_bytes };
@@ -115,10 +115,20 @@ impl Cluster {
         azs: &[u16],
         founders: usize,
     ) -> Cluster {
+        Cluster::with_config(SimConfig::SMALL, version, seed, azs, founders)
+    }
+
+    pub(crate) fn with_config(
+        config: SimConfig,
+        version: ClusterVersion,
+        seed: u64,
+        azs: &[u16],
+        founders: usize,
+    ) -> Cluster {
         let node = |place: usize| Node {
             shard: None,
             node_id: 0x5eed_0000 + place as u128,
-            disk: empty_disk(),
+            disk: empty_disk(&config),
             fx: Effects::default(),
             slots: 0,
             known: None,
@@ -135,6 +145,7 @@ impl Cluster {
             now: Nanos(Nanos::PER_SECOND),
             random: SimRandom::new(seed),
             broken_link: None,
+            config,
             wires: BTreeMap::new(),
             next_wire: 0,
             azs: azs.to_vec(),
@@ -180,11 +191,11 @@ impl Cluster {
         let node = &mut self.nodes[place];
         assert!(node.shard.is_none(), "it does not run");
         node.node_id += 0x1_0000;
-        (node.disk, node.known, node.incarnations) = (empty_disk(), None, 0);
+        (node.disk, node.known, node.incarnations) = (empty_disk(&self.config), None, 0);
     }
 
     pub(crate) fn start(&mut self, place: usize) {
-        let config = SimConfig::SMALL.store(0);
+        let config = self.config.store(0);
         let now = self.now;
         let seed = self.random.bits();
         let az = self.azs[place];

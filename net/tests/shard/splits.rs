@@ -15,6 +15,7 @@ use forebay_core::paxos::{NotProposed, NotSplit};
 use forebay_core::routing::Separator;
 use forebay_core::table::TableDescription;
 use forebay_core::testing::or_soak;
+use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::machine::SendBuf;
 use forebay_net::replication::NotDivided;
@@ -640,6 +641,56 @@ fn a_partition_splits_twelve_times_without_a_node_which_then_gets_a_member_of_ev
         let (_, own) =
             members.iter().find(|(place, it)| (*place, it.group) == (2, child.0)).unwrap();
         assert_eq!((own.keeps.as_str(), own.needs_snapshot), ("storage", false));
+    }
+}
+
+#[test]
+fn a_partition_splits_beyond_its_lineage_without_a_node_whose_replicas_are_then_replaced() {
+    // A WAL record must hold a full lineage.
+    let config =
+        SimConfig { record_bytes_max: 160 << 10, segment_bytes: 384 << 10, ..SimConfig::SMALL };
+    let mut cluster = Cluster::with_config(config, ClusterVersion::NEWEST, 88, &[0, 1, 2], 3);
+    let table = cluster.create_table("ledger", 1);
+    // Long borders fill the lineage within 32 splits.
+    let keys = Vec::from_iter((0..36).map(|n| format!("{n:02000}")));
+    let behind = |pk: &String| Separator::behind_key(encoded(&table, pk, "").as_key()).unwrap();
+    let mut cuts = Vec::from_iter(keys.iter().map(behind));
+    cuts.sort_by(|a, b| b.cmp(a));
+    let around =
+        |cluster: &Cluster, cut| group_around(cluster.nodes[0].shard.as_ref().unwrap(), cut);
+    cluster.nodes[2].stopped = true;
+    cluster.millis(10_000);
+    for cut in &cuts {
+        cluster.split_at(around(&cluster, cut), cut);
+        cluster.millis(6_000);
+    }
+    // These writes replace the splits in the other nodes' WALs, so the absent node needs the lineage.
+    for n in 0..100 {
+        let large = item(&keys[n as usize % keys.len()], n).with("data", vec![0; 40_000]);
+        cluster.ask_all(&put(table.id.0, &bytes(&large)), Kind::WriteReply);
+    }
+    cluster.millis(10_000);
+    let children = Vec::from_iter(cuts.iter().map(|cut| around(&cluster, cut)));
+    cluster.nodes[2].stopped = false;
+    let mut has_lost_one = false;
+    for _ in 0..3_000 {
+        cluster.millis(10);
+        for replication in cluster.nodes.iter().filter_map(|it| it.shard.as_ref()?.replication()) {
+            has_lost_one |= replication.members.has_lost_member(children[0], cluster.now);
+        }
+    }
+    assert!(has_lost_one, "the first split is forgotten");
+    let members = cluster.members();
+    for child in children {
+        let (_, own) =
+            members.iter().find(|(place, it)| (*place, it.group) == (2, child.0)).unwrap();
+        assert_eq!((own.keeps.as_str(), own.needs_snapshot), ("storage", false));
+    }
+    // With another node down, a write needs the new replicas' votes.
+    cluster.nodes[0].stopped = true;
+    cluster.millis(2_000);
+    for pk in &keys {
+        cluster.ask_all(&put(table.id.0, &bytes(&item(pk, 0))), Kind::WriteReply);
     }
 }
 
