@@ -19,11 +19,16 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const ITEMS: u64 = 60;
 const ITEM_BYTES: usize = 350_000;
 
-/// The last `durable_lsn` that a shard's marks name.
-fn marked_lsn(data: &Path) -> u64 {
-    let shown = stdout(&forebay(&["inspect", "marks", text(data)]));
-    let values = shown.lines().filter_map(|line| line.trim().strip_prefix("durable_lsn "));
-    values.map(|value| value.trim().parse::<u64>().unwrap()).max().unwrap_or(0)
+fn marks(data: &Path) -> String {
+    stdout(&forebay(&["inspect", "marks", text(data)]))
+}
+
+/// The highest value of a field in shard 0's marks.
+fn marked(data: &Path, field: &str) -> u64 {
+    let shown = marks(data);
+    let values =
+        shown.lines().filter_map(|it| it.trim().strip_prefix(field)?.split_whitespace().next());
+    values.map(|value| value.parse::<u64>().unwrap()).max().unwrap_or(0)
 }
 
 async fn put(table: &Table, numbers: std::ops::Range<u64>) {
@@ -59,7 +64,7 @@ async fn a_lone_node_whose_disk_has_lost_the_end_of_the_log_says_so_and_how_to_g
     let client = Client::connect(&[node.native()][..], ClientConfig::default()).await.unwrap();
     let table = create(&client, "items", 1).await;
     put(&table, 0..ITEMS).await;
-    wait_for("marked", || marked_lsn(&data) > SEGMENT_BYTES);
+    wait_for("marked", || marked(&data, "durable_lsn") > SEGMENT_BYTES);
     drop((table, client));
     node.kill();
     drop(node.end());
@@ -140,7 +145,7 @@ async fn a_member_whose_disk_has_lost_the_end_of_the_log_does_not_vote_as_if_not
     put_small(&table, 50..250).await;
     let data = nodes.data_dir(0);
     let durable = || nodes.node(0).status()["shards"][0]["log"]["durable_lsn"].as_u64().unwrap();
-    wait_for("marked", || marked_lsn(&data) == durable());
+    wait_for("marked", || marked(&data, "durable_lsn") == durable());
     nodes.kill(0);
     nodes.kill(2);
     let log = File::options().write(true).open(log_path(&data, 0)).unwrap();
@@ -215,7 +220,11 @@ async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_we
     system.iter().for_each(|place| nodes.restart(*place));
     nodes.restart(fourth);
     nodes.wait_until_equal();
-    // The fourth node keeps running, and remembers the others' later positions.
+    // The fourth node keeps running, and reveals the rollbacks once it has heard of the others' restarts.
+    for &place in &system {
+        let restart = format!("incarnation {},", marked(&nodes.data_dir(place), "incarnation"));
+        wait_for("remembered", || marks(&nodes.data_dir(fourth)).contains(&restart));
+    }
     system.iter().for_each(|place| nodes.kill(*place));
     for &place in &system {
         std::fs::remove_dir_all(nodes.data_dir(place)).unwrap();
