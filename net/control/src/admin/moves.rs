@@ -109,6 +109,9 @@ pub struct DrainStatus {
     /// are still being rebuilt.
     #[serde(default)]
     pub groups_rebuilding: u64,
+    /// Whether there are such groups, and each of them has lost its quorum or has no destination for its copy.
+    #[serde(default)]
+    pub are_rebuilds_blocked: bool,
     /// Why some members cannot leave at the moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,

@@ -67,7 +67,9 @@ impl System {
         };
         let hears = |peer| replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS;
         let is_being_deleted = |group| lead.creations.is_being_deleted(&lead.catalog, group);
-        let groups_rebuilding = LazyCell::new(|| placement.groups_rebuilding(is_being_deleted));
+        let rebuilding = LazyCell::new(|| {
+            Vec::from_iter(placement.groups_rebuilding().filter(|it| !is_being_deleted(*it)))
+        });
         let drain = |place: usize, keeps: Option<u16>| {
             let (members, bytes) = placement.left_on(place, keeps.unwrap_or(0));
             let judged = match keeps {
@@ -81,7 +83,9 @@ impl System {
                 keeps_shards: keeps,
                 members,
                 bytes,
-                groups_rebuilding: *groups_rebuilding,
+                groups_rebuilding: rebuilding.len() as u64,
+                are_rebuilds_blocked: !rebuilding.is_empty()
+                    && rebuilding.iter().all(|it| placement.is_rebuild_blocked(*it)),
                 refused: refused.map(|refusal| refusal.to_string()),
             }
         };

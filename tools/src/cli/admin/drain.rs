@@ -121,6 +121,15 @@ pub(super) fn drain(
             return Ok(());
         }
         let obstacle = moves.rebuilds_blocked_by.as_deref();
+        if drain.members == 0 && drain.are_rebuilds_blocked {
+            let message = format!(
+                "{name} holds no replicas now, but {} cannot get a third one{}. Keep the node's data until \
+                 `forebay admin groups` shows three replicas for them, and run this command again",
+                counted(drain.groups_rebuilding, "group"),
+                obstacle.map(|why| format!(": {why}")).unwrap_or_default(),
+            );
+            return Err(Failure::new(Exit::Other, message));
+        }
         if let Some(words) = progress.words(drain, obstacle, Instant::now()) {
             console::note(&words);
         }

@@ -143,11 +143,10 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The number of groups that may lack a replica because of a drain. When a drained node is down or stalled, its
+    /// The groups that may lack a replica because of a drain. When a drained node is down or stalled, its
     /// members are removed before their replacements have the data. Nothing records which groups that affected. So this
     /// counts every group that lacks a storage replica, except those that still list their absent member as a learner.
-    #[must_use]
-    pub fn groups_rebuilding(&self, is_being_deleted: impl Fn(GroupId) -> bool) -> u64 {
+    pub fn groups_rebuilding(&self) -> impl Iterator<Item = GroupId> {
         let is_rebuilding = |group: &Group| {
             let Some((_, report)) = &group.report else {
                 // The group has not reported to this leader of the system group yet. Count it only if a majority of its
@@ -162,9 +161,26 @@ impl Placement {
             };
             configuration.members().iter().filter(has_copy).count() < MEMBERS_WANTED
         };
-        let groups = self.lacking.iter().chain(&self.unreported);
-        groups.filter(|id| is_rebuilding(&self.groups[id]) && !is_being_deleted(**id)).count()
-            as u64
+        let groups = self.lacking.iter().chain(&self.unreported).copied();
+        groups.filter(move |id| self.groups.get(id).is_some_and(is_rebuilding))
+    }
+
+    /// Whether the group's rebuild needs an operator: the group has lost its quorum, or no shard can take the copy.
+    #[must_use]
+    pub fn is_rebuild_blocked(&self, id: GroupId) -> bool {
+        let Some(Group { report: Some((_, report)), spare, .. }) = self.groups.get(&id) else {
+            return false;
+        };
+        let configuration = &report.at.configuration;
+        let is_alive = |it: &Member| !self.is_dead(it.peer);
+        let alive = Vec::from_iter(configuration.voters().copied().filter(is_alive));
+        let has_destination = spare.is_some()
+            || self.awaits_sizes()
+            || alive.iter().any(|it| it.role == MemberRole::Log)
+            || self.choose(id, None, &alive).is_some();
+        !configuration.has_quorum(is_alive)
+            || !has_destination
+            || self.zones.short_of_space.contains(&id)
     }
 
     /// Records a shard's report of its disk's free space and of some groups' loads.

@@ -62,7 +62,7 @@ fn a_second_silent_replica_or_a_drain_ends_the_delay() {
 
 #[test]
 fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
-    let rebuilding = |world: &World| world.placement.groups_rebuilding(|_| false);
+    let rebuilding = |world: &World| world.placement.groups_rebuilding().count();
     assert_eq!(rebuilding(&during_absence()), 0, "another node's absence delays no drain");
     let events: [fn(&mut World); 4] =
         [|_| (), |it| it.down[2] = None, |it| it.kill(0), |it| it.kill(1)];
@@ -75,7 +75,6 @@ fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
         while world.placement.left_on(2, 0).0 > 0 {
             world.step();
         }
-        assert_eq!(world.placement.groups_rebuilding(|_| true), 0, "its table is being deleted");
         assert_eq!(rebuilding(&world), 1);
         event(&mut world);
         for _ in 0..20 * Nanos::PER_SECOND / STEP_NANOS {
@@ -88,6 +87,28 @@ fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
         world.down = vec![None; 4];
         world.pass(20);
         assert_eq!(rebuilding(&world), 0);
+    }
+}
+
+#[test]
+fn a_rebuild_counts_as_blocked_only_without_a_quorum_or_a_destination() {
+    let is_blocked = |world: &World| world.placement.is_rebuild_blocked(GroupId(0));
+    for victims in [&[][..], &[3], &[0, 1]] {
+        let mut world = with_delay(600, World::new(3, &[0, 1, 2, 2], 1));
+        world.loses = false;
+        world.kill(2);
+        world.placement.set_drains(&[2].into());
+        while world.placement.left_on(2, 0).0 > 0 {
+            world.step();
+        }
+        victims.iter().for_each(|it| world.kill(*it));
+        for _ in 0..20 * Nanos::PER_SECOND / STEP_NANOS {
+            let is_rebuilding = world.placement.groups_rebuilding().next().is_some();
+            assert!(!(victims.is_empty() && is_rebuilding && is_blocked(&world)));
+            world.step();
+        }
+        let is_rebuilding = world.placement.groups_rebuilding().next().is_some();
+        assert_eq!(is_rebuilding && is_blocked(&world), !victims.is_empty(), "{victims:?}");
     }
 }
 
