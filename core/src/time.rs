@@ -22,6 +22,18 @@ impl Nanos {
     }
 }
 
+/// The earliest of some timers. A timer at `u64::MAX` counts as unset. Event loops call this several times in each turn,
+/// and it takes a fraction of the instructions of `flatten().min()`.
+#[inline]
+#[must_use]
+pub fn earliest<const N: usize>(timers: [Option<Nanos>; N]) -> Option<Nanos> {
+    let mut earliest = u64::MAX;
+    for timer in &timers {
+        earliest = earliest.min(timer.map_or(u64::MAX, |at| at.0));
+    }
+    (earliest < u64::MAX).then_some(Nanos(earliest))
+}
+
 impl Add<u64> for Nanos {
     type Output = Nanos;
     fn add(self, nanos: u64) -> Nanos {

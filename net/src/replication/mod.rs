@@ -108,7 +108,7 @@ use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::liveness::{Liveness, LivenessSettings, PairEffect, Peer};
 use forebay_core::message::peer::{Authentication, ClockStep, Identity, MemberStep, StepKind};
 use forebay_core::paxos::{Configuration, MemberId, MemberRole, Replica, Settings};
-use forebay_core::time::Nanos;
+use forebay_core::time::{Nanos, earliest};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::marks;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
@@ -411,19 +411,17 @@ impl Replication {
         self.mesh.link_new_partners(&mut self.members, now);
         self.members.outbox.send(&mut self.mesh.links);
         self.mesh.links.flush(now, fx);
-        let due = [self.mesh.links.next_due(), self.members.liveness.next_due()];
+        let mesh = self.mesh.links.next_due().min(self.members.liveness.next_due());
         // While comparisons are disabled, their due time stays in the past. Ignore it then, or the shard would never
         // sleep.
         let compare = self.comparisons.next_due().filter(|_| self.mesh.features.comparisons);
         let flow = self.members.next_look();
         let waits = self.wal_check.waits();
         let members = if waits { self.wal_check.next_due() } else { self.members.next_due() };
-        let others = [members, self.transfers.next_due(), compare, flow, self.leaving.next_due()];
-        let others = others.into_iter().flatten();
-        let due = due.into_iter().chain(others).min().expect("there are two");
-        let wake_at = fx.wake_at.map_or(due, |at| at.min(due));
+        let (transfers, leaving) = (self.transfers.next_due(), self.leaving.next_due());
+        fx.wake_at = earliest([fx.wake_at, Some(mesh), members, transfers, compare, flow, leaving]);
         // A standalone node has no timers.
-        fx.wake_at = Some(wake_at).filter(|at| *at < Nanos(u64::MAX));
+        let wake_at = fx.wake_at.unwrap_or(Nanos(u64::MAX));
         fx.run_again |= !self.members.events.is_empty() || (self.members.is_behind() && !waits);
         fx.run_again |= self.members.outbox.may_read();
         self.mesh.links.sleeps_until(if fx.run_again { now } else { wake_at.max(now) });

@@ -231,6 +231,9 @@ impl Outbox {
 
     /// Starts the reads that lines wait for, and releases the messages behind finished reads.
     pub(super) fn read_on(&mut self, store: &mut Store) {
+        if self.idle.is_empty() {
+            return;
+        }
         let with_space = self.idle.values_mut().filter(|idle| !idle.is_link_full);
         for id in Vec::from_iter(with_space.flat_map(|idle| std::mem::take(&mut idle.lines))) {
             self.advance(store, id);
@@ -313,7 +316,7 @@ impl Outbox {
         }
         entries.clear();
         bytes.clear();
-        if self.lines.is_empty() {
+        if self.lines.is_empty() && !self.idle.is_empty() {
             self.idle.clear();
         }
         for (to, idle) in &mut self.idle {

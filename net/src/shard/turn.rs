@@ -5,7 +5,7 @@
 //! time in [`Effects`].
 
 use forebay_core::message::ErrorCode;
-use forebay_core::time::Nanos;
+use forebay_core::time::{Nanos, earliest};
 use forebay_storage::store::StoreFailure;
 
 use super::observe::observe_leave;
@@ -302,8 +302,4 @@ impl Shard {
             fx.wake_at = earliest([fx.wake_at, Some(self.observer.publish_at)]);
         }
     }
-}
-
-fn earliest<const N: usize>(times: [Option<Nanos>; N]) -> Option<Nanos> {
-    times.into_iter().flatten().min()
 }

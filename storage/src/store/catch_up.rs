@@ -62,8 +62,9 @@ impl CatchUp {
 
     /// Members whose state cannot go on from their own log, and the slot that a snapshot must have at
     /// least.
+    #[inline]
     pub fn take_lost_states(&mut self, lost: &mut Vec<(GroupOrdinal, Slot)>) {
-        lost.append(&mut self.lost);
+        super::move_all(&mut self.lost, lost);
     }
 
     /// Lists every member whose state is behind, after recovery.

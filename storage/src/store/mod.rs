@@ -520,6 +520,14 @@ impl Store {
     }
 }
 
+/// [`Vec::append`] for lists that are polled in every turn and are mostly empty. It then calls no `memcpy`.
+#[inline]
+fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    if !from.is_empty() {
+        to.append(from);
+    }
+}
+
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Store").field("shard", &self.shard()).finish_non_exhaustive()

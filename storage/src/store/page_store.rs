@@ -264,8 +264,9 @@ impl PageStore {
     }
 
     /// Appends the pages whose reads have succeeded or failed to `pages`.
+    #[inline]
     pub fn take_loaded(&mut self, pages: &mut Vec<PageId>) {
-        pages.append(&mut self.loaded);
+        super::move_all(&mut self.loaded, pages);
     }
 
     pub(super) fn resolve<'s>(

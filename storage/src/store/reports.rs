@@ -138,18 +138,21 @@ impl Reports {
     }
 
     /// Takes the persist requests that have become durable, in order.
+    #[inline]
     pub fn take_persisted(&mut self, persisted: &mut Vec<(GroupOrdinal, PersistId)>) {
-        persisted.append(&mut self.persisted);
+        super::move_all(&mut self.persisted, persisted);
     }
 
     /// Takes the storage replicas that have applied entries, each with its applied slot.
+    #[inline]
     pub fn take_applied(&mut self, applied: &mut Vec<(GroupOrdinal, Slot)>) {
-        applied.append(&mut self.applied);
+        super::move_all(&mut self.applied, applied);
     }
 
     /// Takes the storage replicas that a new checkpoint contains, each with its checkpoint slot.
+    #[inline]
     pub fn take_checkpointed(&mut self, checkpointed: &mut Vec<(GroupOrdinal, Slot)>) {
-        checkpointed.append(&mut self.checkpointed);
+        super::move_all(&mut self.checkpointed, checkpointed);
     }
 
     /// Takes the results of [`Store::request_digest`](crate::store::Store::request_digest).
@@ -158,8 +161,9 @@ impl Reports {
     }
 
     /// Takes the splits that members have applied.
+    #[inline]
     pub fn take_splits(&mut self, divided: &mut Vec<Divided>) {
-        divided.append(&mut self.divided);
+        super::move_all(&mut self.divided, divided);
     }
 
     /// From now on, entries that members here learn to be chosen are kept for

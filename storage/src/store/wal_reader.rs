@@ -353,8 +353,9 @@ impl WalReader {
     }
 
     /// Takes the members for which a read found the WAL corrupt, each with the last slot that may be affected.
+    #[inline]
     pub fn take_unreadable(&mut self, unreadable: &mut Vec<(GroupOrdinal, Slot)>) {
-        unreadable.append(&mut self.unreadable);
+        super::move_all(&mut self.unreadable, unreadable);
     }
 }
 

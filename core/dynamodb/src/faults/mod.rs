@@ -127,6 +127,9 @@ impl Faults {
 
     /// Decides the faults of a call that has not begun. Latencies add up, and of the other rules the first one wins.
     pub fn inject(&mut self, call: &mut Call) {
+        if self.rules.is_empty() {
+            return;
+        }
         let (subject, mut injection) = (call.subject(), Injection::default());
         for rule in &mut self.rules {
             if injection.has_fault() && rule.fault != Fault::Latency {

@@ -16,6 +16,8 @@ pub struct Head {
     is_http_1_1: bool,
     /// Names and values.
     headers: Vec<[Range<usize>; 2]>,
+    /// A bit for the length of each header's name, modulo 64. Most lookups of absent headers end here.
+    name_lengths: u64,
     /// Names and values, percent-decoded.
     query: Vec<[String; 2]>,
 }
@@ -52,6 +54,7 @@ impl Head {
             path,
             is_http_1_1,
             headers: headers.collect(),
+            name_lengths: parsed.headers.iter().fold(0, |bits, it| bits | length_bit(it.name)),
             query,
         })
     }
@@ -87,13 +90,19 @@ impl Head {
         let is_named = move |[found, _]: &&[Range<usize>; 2]| {
             found.end - found.start == name.len() && is_name(&self.bytes[found.clone()])
         };
-        self.headers.iter().filter(is_named).map(|[_, value]| &self.bytes[value.clone()])
+        let may_exist = self.name_lengths & length_bit(name) != 0;
+        let headers = if may_exist { &self.headers[..] } else { &[] };
+        headers.iter().filter(is_named).map(|[_, value]| &self.bytes[value.clone()])
     }
 
     /// The first header of this name, if it is UTF-8.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        str::from_utf8(self.values(name).next()?).ok().map(str::trim)
+        str::from_utf8(self.values(name).next()?).ok().map(str::trim_ascii)
     }
+}
+
+fn length_bit(name: &str) -> u64 {
+    1 << (name.len() % 64)
 }
 
 fn decode_query(query: &str) -> Vec<[String; 2]> {

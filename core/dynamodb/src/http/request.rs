@@ -308,7 +308,7 @@ fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
         let mut values = head.values(name);
         match (values.next().map(str::from_utf8), values.next()) {
             (None, _) => Ok(None),
-            (Some(Ok(value)), None) => Ok(Some(value.trim())),
+            (Some(Ok(value)), None) => Ok(Some(value.trim_ascii())),
             _ => Err(invalid(400, &format!("The header {name} is repeated or not UTF-8"))),
         }
     };

@@ -83,7 +83,7 @@ pub(super) fn checked_table_name(params: &Params<'_>, parameter: &str, given: &s
 
 /// Returns `table`. `given` is the name or ARN that denotes it.
 pub(super) fn with_region_noted(params: &Params<'_>, table: String, given: &str) -> String {
-    if let Some(region) = given.split(':').nth(3) {
+    if let Some(region) = given.strip_prefix("arn:").and_then(|it| it.split(':').nth(2)) {
         params.note_arn(&table, region);
     }
     table

@@ -83,6 +83,7 @@ impl Context {
     }
 
     /// Takes the next item to log.
+    #[inline]
     pub fn next_write(&mut self) -> Option<Write> {
         self.writes.pop_front()
     }
@@ -97,6 +98,7 @@ impl Context {
         self.writes.iter().any(|write| write.shows)
     }
 
+    #[inline]
     pub fn take_orders(&mut self) -> Vec<Order> {
         std::mem::take(&mut self.orders)
     }

@@ -42,6 +42,7 @@ pub struct Malformed {
 
 impl SystemState {
     /// Whether the catalog is still incomplete.
+    #[inline]
     pub fn is_loading(&self) -> bool {
         self.loading.is_some()
     }

@@ -58,7 +58,7 @@ use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::random;
 use forebay_core::table::{TableDescription, TableRecord};
-use forebay_core::time::Nanos;
+use forebay_core::time::{Nanos, earliest};
 use forebay_core::version::ClusterVersion;
 
 use archive::Archiving;
@@ -350,23 +350,20 @@ impl SystemState {
     }
 
     /// When the next timer is due.
+    #[inline]
     pub fn wake_at(&self) -> Option<Nanos> {
-        // This runs in every turn, and a crate that is optimised for size does not inline iterator adapters.
-        let mut earliest = None;
-        let mut note = |timer: Option<Nanos>| match (timer, earliest) {
-            (Some(at), Some(Nanos(known))) if at.0 >= known => {}
-            (Some(_), _) => earliest = timer,
-            (None, _) => {}
-        };
-        note(self.changes.wake_at());
-        note(self.catalog.inline.write_at());
-        note(self.notices.wake_at());
-        note(self.deriving.wake_at());
-        note(self.lingering.home_drain.as_ref().map(|it| it.due_at));
-        if !self.lingering.unflushed.is_empty() {
-            note(self.lingering.unflushed.values().map(|it| it.due_at).min());
-        }
-        earliest
+        let unflushed = &self.lingering.unflushed;
+        // This runs in every turn, and even an empty map's iterator costs more than the test.
+        let flush_at =
+            (!unflushed.is_empty()).then(|| unflushed.values().map(|it| it.due_at).min());
+        earliest([
+            self.changes.wake_at(),
+            self.catalog.inline.write_at(),
+            self.notices.wake_at(),
+            self.deriving.wake_at(),
+            self.lingering.home_drain.as_ref().map(|it| it.due_at),
+            flush_at.flatten(),
+        ])
     }
 
     /// Queues the write of a table's item from `record`. An item in the old format also contains the partitions.

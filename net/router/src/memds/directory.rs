@@ -224,7 +224,12 @@ impl Directory {
     ) {
         let absent = if is_complete { AnswerState::Unknown } else { AnswerState::NotYet };
         let Directory { map, tables, names, addresses, .. } = self;
-        let mut records = Records { takes_references, ..Records::default() };
+        let mut records = Records {
+            // A single result has nothing to refer to.
+            takes_references: takes_references && request.questions.len() > 1,
+            bytes: Vec::with_capacity(USUAL_RECORDS_BYTES),
+            first: IdMap::default(),
+        };
         let mut found = Vec::with_capacity(request.questions.len());
         for (index, question) in (0..).zip(request.questions.iter()) {
             if records.bytes.len() > ANSWER_BYTES_MAX {
@@ -270,8 +275,10 @@ impl Directory {
     }
 }
 
+/// Space for the records of a table and a partition. Glibc's `malloc` serves this size from its thread cache.
+const USUAL_RECORDS_BYTES: usize = 1000;
+
 /// The records of one reply.
-#[derive(Default)]
 struct Records {
     takes_references: bool,
     bytes: Vec<u8>,

@@ -277,10 +277,13 @@ impl StateTransfers {
                 demotion::demote(members, store, group, false);
             }
         }
-        let waited = self.wanted.len();
-        self.wanted.extend(members.snapshot_needs.drain(..).map(|group| (group, None)));
+        let mut has_lost_replica = false;
+        if !members.snapshot_needs.is_empty() {
+            has_lost_replica = members.snapshot_needs.iter().any(|it| !members.moves_here(*it));
+            self.wanted.extend(members.snapshot_needs.drain(..).map(|group| (group, None)));
+        }
         // Lost replicas come first, and a move that gives way to writes may take long.
-        if self.wanted.iter().skip(waited).any(|(group, _)| !members.moves_here(*group)) {
+        if has_lost_replica {
             self.with_transfer(members, store, now, |transfer, shard| {
                 let stage = shard.store.receiver.progress().map(|progress| progress.stage);
                 let is_loading = stage != Some(InstallStage::Committing);

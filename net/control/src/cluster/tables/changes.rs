@@ -27,7 +27,7 @@ use forebay_core::paxos::Member;
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableStatus};
-use forebay_core::time::Nanos;
+use forebay_core::time::{Nanos, earliest};
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::nodes::leadership;
@@ -130,13 +130,15 @@ pub struct Changes {
 }
 
 impl Changes {
+    #[inline]
     pub fn is_busy(&self) -> bool {
         !self.asking.is_empty() || !self.unfounded.is_empty()
     }
 
+    #[inline]
     pub fn wake_at(&self) -> Option<Nanos> {
         let reminds = (!self.undropped.is_empty()).then_some(self.remind_at);
-        self.due.first().map(|due| due.at).into_iter().chain(reminds).min()
+        earliest([self.due.first().map(|due| due.at), reminds])
     }
 
     /// Drops some entries, because dropping all at once would stall the shard. Returns true while more may remain.
@@ -185,6 +187,7 @@ impl Changes {
         change.next += usize::from(change.next >= place);
     }
 
+    #[inline]
     pub fn take_answers(&mut self) -> Vec<Answer> {
         std::mem::take(&mut self.answers)
     }
