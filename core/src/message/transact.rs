@@ -52,7 +52,8 @@ pub struct Attempt {
 pub struct Identity {
     /// The lock's attempt.
     pub attempt: Attempt,
-    /// A hash of the client's request token. All attempts and retries share it.
+    /// The name of the transaction's receipt: a hash of the client's request token, and for a principal also of the
+    /// actions (**Rule (tokens)**). All attempts of a request share it.
     pub token: u64,
     /// Where the decision is made.
     pub home: Address,
@@ -65,6 +66,15 @@ pub struct Claim {
     pub identity: Identity,
     /// A hash of the name of the home's table.
     pub name_hash: u64,
+}
+
+/// The two names under which a claim can bind a principal (**Rule (tokens)**).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct ClaimNames {
+    /// A hash of the token and the principal.
+    pub own: u64,
+    /// The hash of the token alone. A claim with this name counts while the principal has no claim of its own.
+    pub shared: u64,
 }
 
 /// What an [`Action`] does to its item.
@@ -187,6 +197,19 @@ pub enum Step {
         /// See [`Identity::token`].
         token: u64,
     },
+    /// A [`Step::Claim`] that binds only one principal. Before cluster version 17 it logs nothing.
+    ClaimAs {
+        /// For the attempt.
+        claim: Claim,
+        /// Where the claim is stored.
+        names: ClaimNames,
+        /// The attempt of a claim for another request, under which nothing has committed or can commit.
+        replaces: Option<Attempt>,
+        /// The group whose ancestors have no claim that counts; see [`TransactReply::Inherited`].
+        consulted: Option<u64>,
+    },
+    /// A [`Step::FindClaim`] for one principal.
+    FindClaimAs(ClaimNames),
 }
 
 /// Why an action cancelled its transaction.

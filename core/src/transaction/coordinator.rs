@@ -18,7 +18,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::parts::{self, Located, Part, failure_of, is_transient};
-use super::{Next, Response};
+use super::{Next, Response, token};
 use crate::message::ErrorCode;
 use crate::message::transact::{
     Action, Address, Attempt, Commitment, Cost, Decide, Failure, Identity, Reason, Step,
@@ -135,11 +135,27 @@ impl Coordinator {
         request: Request<'_>,
         first_table: &str,
     ) -> Result<(Coordinator, Next<Outcome>), Failure> {
+        Coordinator::claiming_as(None, request, first_table)
+    }
+
+    /// The same, with a claim that binds only this principal (**Rule (tokens)**). The caller may name a principal only
+    /// when cluster version 17 is active, because an older home knows only one name of a receipt.
+    ///
+    /// # Errors
+    /// Those of [`Coordinator::new`].
+    pub fn claiming_as(
+        principal: Option<&str>,
+        request: Request<'_>,
+        first_table: &str,
+    ) -> Result<(Coordinator, Next<Outcome>), Failure> {
         let table =
             request.token.map(|_| request.home_table.ok_or_else(no_home_table)).transpose()?;
         let mut coordinator = Coordinator::of_request(request)?;
-        coordinator.claimant =
-            table.map(|it| Claimant::new(it, &coordinator.identity, first_table));
+        let Coordinator { claimant, identity, digest, .. } = &mut coordinator;
+        *claimant = table.map(|it| Claimant::new(it, identity, first_table, principal));
+        if table.is_some() && principal.is_some() {
+            identity.token = token::varied(identity.token, *digest);
+        }
         let next = coordinator.begin_attempt();
         Ok((coordinator, next))
     }

@@ -14,7 +14,8 @@
 //! (**Rule (lasting home)**). A transaction within its home is one Decide.
 //!
 //! Two requests with one token can have different homes. So an attempt first *claims* its token for its home, in
-//! [`HOME_TABLE`] (**Rule (token claims)**).
+//! [`HOME_TABLE`] (**Rule (token claims)**). A claim binds only its principal, but all principals share the receipt of
+//! an equal request (**Rule (tokens)**).
 //!
 //! Locks, receipts, claims and the floor are [reserved rows](crate::changes::rows), so they share slots, checkpoints and snapshots
 //! with the items (**Rule (lock rows)**). Each row and each item is an ordinary entry of its own. A step proposes its
@@ -37,6 +38,7 @@
 //! | `slices` | [`Slices`]: spreads expensive actions over several turns |
 //! | `locks` | [`Locks`]: the leader's index of its rows, and its watches |
 //! | `rows` | the stored formats |
+//! | `token` | the names of a token's receipts and claims |
 
 mod coordinator;
 mod evaluate;
@@ -48,6 +50,7 @@ mod rows;
 mod slices;
 #[cfg(test)]
 mod tests;
+mod token;
 
 pub use coordinator::{Coordinator, Outcome, Request};
 pub use locks::Locks;

@@ -13,14 +13,14 @@ use super::locks::Locks;
 use super::parts::{too_large, total_bytes};
 use super::rows::{self, AttemptRow, Body, ClaimRow, Effect, Receipt, UNFINISHED};
 use super::slices::Slices;
-use super::{ACTIONS_MAX, BYTES_MAX, RECEIPT_MICROS};
+use super::{ACTIONS_MAX, BYTES_MAX, RECEIPT_MICROS, token};
 use crate::changes::rows::TransactionRow;
 use crate::clock::FUTURE_MICROS_MAX;
 use crate::key::KeyBuf;
 use crate::message::ErrorCode;
 use crate::message::transact::{
-    Address, ArchivedAction, ArchivedDecide, ArchivedGet, ArchivedStep, Attempt, Commitment, Cost,
-    Failure, Identity, Reason, TransactReply,
+    Address, ArchivedAction, ArchivedDecide, ArchivedGet, ArchivedStep, Attempt, ClaimNames,
+    Commitment, Cost, Failure, Identity, Reason, TransactReply,
 };
 use crate::planted::{self, Bug};
 use crate::table::KeySchema;
@@ -143,6 +143,7 @@ fn owned<T, A: rkyv::Deserialize<T, rkyv::api::high::HighDeserializer<Panic>>>(a
 /// The leader's first pause.
 pub fn serve<L: Leader>(leader: &mut L, step: &ArchivedStep) -> Result<TransactReply, L::Pause> {
     let mut participant = Participant(leader);
+    let shared = |token| ClaimNames { own: token, shared: token };
     let stepped = match step {
         ArchivedStep::Prepare(identity, actions) => participant.prepare(&owned(identity), actions),
         ArchivedStep::Decide(decide) => participant.decide(decide),
@@ -159,9 +160,14 @@ pub fn serve<L: Leader>(leader: &mut L, step: &ArchivedStep) -> Result<TransactR
         ArchivedStep::Read { gets, watches } => participant.read(gets, *watches),
         ArchivedStep::Validate { keys, slot } => participant.validate(keys, slot.to_native()),
         ArchivedStep::Claim { claim, replaces, consulted } => {
-            participant.claim(owned(claim), owned(replaces), owned(consulted))
+            let names = shared(claim.identity.token.to_native());
+            participant.claim(owned(claim), names, owned(replaces), owned(consulted))
         }
-        ArchivedStep::FindClaim { token } => participant.find_claim(token.to_native()),
+        ArchivedStep::ClaimAs { claim, names, replaces, consulted } => {
+            participant.claim(owned(claim), owned(names), owned(replaces), owned(consulted))
+        }
+        ArchivedStep::FindClaim { token } => participant.find_claim(shared(token.to_native())),
+        ArchivedStep::FindClaimAs(names) => participant.find_claim(owned(names)),
         ArchivedStep::Overdue { .. } => Err(invalid("this step is for a whole shard")),
     };
     match stepped {
@@ -282,7 +288,9 @@ impl<L: Leader> Participant<'_, L> {
             (None, None) => Ok(None),
             (_, Some(own)) if own == key => Ok(None),
             (_, Some(_)) => Err(invalid("the attempt has another key at this position")),
-            (Some((holder, _)), _) if holder.token == identity.token => Ok(Some(Reason::OwnToken)),
+            (Some((holder, _)), _) if token::is_same(holder.token, identity.token) => {
+                Ok(Some(Reason::OwnToken))
+            }
             (Some(_), _) => {
                 self.0.conflict(key, false).map_err(Stop::Pause)?;
                 Ok(Some(Reason::Conflict))
@@ -456,18 +464,17 @@ impl<L: Leader> Participant<'_, L> {
         TransactReply::Committed(Commitment { attempt, commit_micros, participants, keeper, costs })
     }
 
-    /// Stops with the answer of the token's receipt, if it has one that counts.
+    /// Stops with the answer of the token's receipt, if it has one that counts under either name (**Rule (tokens)**).
     fn replay(&mut self, token: u64, digest: u64) -> Stepped<(), L> {
-        let now_micros = self.0.expiry_micros();
-        match self.receipt(token)? {
-            Some(receipt) if !is_expired(self.0.locks(), receipt, now_micros, RECEIPT_MICROS) => {
-                Err(Stop::Reply(match receipt.digest == digest {
-                    true => self.commitment(receipt)?,
-                    false => TransactReply::Mismatch,
-                }))
+        let (now_micros, mut is_mismatch) = (self.0.expiry_micros(), false);
+        for name in [token, token::varied(token, digest)] {
+            match self.receipt(name)? {
+                Some(it) if is_expired(self.0.locks(), it, now_micros, RECEIPT_MICROS) => {}
+                Some(it) if it.digest == digest => return Err(Stop::Reply(self.commitment(it)?)),
+                other => is_mismatch |= other.is_some(),
             }
-            _ => Ok(()),
         }
+        if is_mismatch { Err(Stop::Reply(TransactReply::Mismatch)) } else { Ok(()) }
     }
 
     /// The parent and the time of the split, if the parent has served transactions.

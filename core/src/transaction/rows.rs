@@ -7,6 +7,7 @@
 //! | attempts | the same 7 bytes, and 255 | head, and the address of each participant: an *unfinished commit* |
 //! | receipts | the token | attempt, digest of the actions (8), commit time (8) |
 //! | receipts | the token, inverted | attempt, hash of the table's name (8), latest commit time (8), home's address: a *claim* |
+//! | receipts | a principal's name for the token, inverted | the same, and the name of the request's receipt (8); since cluster version 17 |
 //!
 //! A head is the attempt, the token (8), the prepare time (8) and the home's address. An attempt is its start (8) and
 //! its id (8). An address is a table (8) and a key. A key is its length (4) and its bytes. The effect is 0 for a check, 1
@@ -139,24 +140,29 @@ pub(super) struct ClaimRow {
 
 impl ClaimRow {
     /// A partition of the home table can also have the token's receipt.
-    pub(super) fn position(token: u64) -> TransactionRow {
-        TransactionRow::Receipt(!token)
+    pub(super) fn position(name: u64) -> TransactionRow {
+        TransactionRow::Receipt(!name)
     }
 
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
-        let Claim { identity: Identity { attempt, home, .. }, name_hash } = &self.claim;
+    /// The value of the claim with this name.
+    pub(super) fn to_bytes(&self, name: u64) -> Vec<u8> {
+        let Claim { identity: Identity { attempt, token, home }, name_hash } = &self.claim;
         let mut bytes = Vec::new();
         push_numbers(
             &[attempt.start_micros, attempt.id, *name_hash, self.commit_micros_max],
             &mut bytes,
         );
         push_address(home, &mut bytes);
+        if *token != name {
+            push_numbers(&[*token], &mut bytes);
+        }
         bytes
     }
 
-    pub(super) fn parse(token: u64, mut bytes: &[u8]) -> Option<ClaimRow> {
+    pub(super) fn parse(name: u64, mut bytes: &[u8]) -> Option<ClaimRow> {
         let [start_micros, id, name_hash, commit_micros_max] = take_numbers(&mut bytes)?;
         let (attempt, home) = (Attempt { start_micros, id }, take_address(&mut bytes)?);
+        let [token] = if bytes.is_empty() { [name] } else { take_numbers(&mut bytes)? };
         let claim = Claim { identity: Identity { attempt, token, home }, name_hash };
         bytes.is_empty().then_some(ClaimRow { claim, commit_micros_max })
     }

@@ -3,8 +3,8 @@
 use forebay_core::derived::stream_table_name;
 use forebay_core::item::Item;
 use forebay_core::message::transact::{
-    Action, Address, ArchivedStep, ArchivedTransactRequest, Attempt, Claim, Decide, Identity, Step,
-    TransactReply, Verb,
+    Action, Address, ArchivedStep, ArchivedTransactRequest, Attempt, Claim, ClaimNames, Decide,
+    Identity, Step, TransactReply, Verb,
 };
 use forebay_core::message::*;
 use forebay_core::message::{Encoding, Envelope, Tag};
@@ -181,12 +181,15 @@ fn step_rows(table: u64, home: u64) -> Vec<Row> {
         rows.push(row(allowed, &at.request(decide(&verbs))));
     }
     let claim = Claim { identity: identity.clone(), name_hash: 0 };
+    let names = ClaimNames { own: token + 1, shared: token };
     for step in [
         decide(&[]),
         Step::Lookup { token, digest: 0 },
         Step::Commit { attempt, commit_micros: 1 },
         Step::Release(attempt),
         Step::Resolve { attempt, token },
+        Step::ClaimAs { claim: claim.clone(), names, replaces: None, consulted: None },
+        Step::FindClaimAs(names),
         Step::Claim { claim, replaces: None, consulted: None },
         Step::FindClaim { token },
     ] {

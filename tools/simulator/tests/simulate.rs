@@ -417,6 +417,14 @@ fn a_forged_item_lies_within_its_partition_so_that_a_split_keeps_it() {
 }
 
 #[test]
+fn principals_share_the_receipts_of_equal_transactions_and_no_others() {
+    for seed in or_soak(0..1, 0..8) {
+        let stats = clean(&runs::transactions(8 * seed + 5)).transactions;
+        assert!(stats.committed > 10 && stats.replayed > 0, "{stats:?}");
+    }
+}
+
+#[test]
 fn transactions_are_serializable_and_whole_in_every_restore() {
     let transacting = |seed, nodes| Options { nodes, ..runs::transactions(seed) };
     let runs = [

@@ -7,18 +7,19 @@
 //! ```
 //!
 //! A claim does not prove a commit: its transaction may have been cancelled or abandoned. Resolve raises the other
-//! home's floor, so that the lack of a receipt is final.
+//! home's floor, so that the lack of a receipt is final. A principal's receipts differ by their actions, so its claim for
+//! other actions at the same home takes this path too.
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Coordinator, Outcome, Phase, token_address};
 use crate::message::ErrorCode;
 use crate::message::transact::{
-    Address, Attempt, Claim, Failure, Identity, Step, TransactReply, TransactRequest,
+    Address, Attempt, Claim, ClaimNames, Failure, Identity, Step, TransactReply, TransactRequest,
 };
 use crate::planted::{self, Bug};
 use crate::transaction::parts::{failure_of, is_transient};
-use crate::transaction::{HOME_TABLE, Next, Response};
+use crate::transaction::{HOME_TABLE, Next, Response, token};
 
 /// What the claims of all attempts share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,12 +27,26 @@ pub(super) struct Claimant {
     home_table: u64,
     /// See [`Claim::name_hash`].
     name_hash: u64,
+    /// Without a principal, both are the token's hash.
+    names: ClaimNames,
 }
 
 impl Claimant {
-    pub(super) fn new(home_table: u64, identity: &Identity, first_table: &str) -> Claimant {
+    pub(super) fn new(
+        home_table: u64,
+        identity: &Identity,
+        first_table: &str,
+        principal: Option<&str>,
+    ) -> Claimant {
         let name = if identity.home.table == home_table { HOME_TABLE } else { first_table };
-        Claimant { home_table, name_hash: xxh3_64(name.as_bytes()) }
+        let shared = identity.token;
+        let hash = principal.map_or(0, |it| xxh3_64_with_seed(it.as_bytes(), shared));
+        let names = ClaimNames { own: token::varied(shared, hash), shared };
+        Claimant { home_table, name_hash: xxh3_64(name.as_bytes()), names }
+    }
+
+    fn has_principal(self) -> bool {
+        self.names.own != self.names.shared
     }
 }
 
@@ -50,18 +65,23 @@ enum Sent {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Claiming {
     sent: Sent,
-    replaces: Option<Attempt>,
+    /// The attempt of the claim that is contested, and the name of that claim's receipt.
+    contested: Option<(Attempt, u64)>,
     consulted: Option<u64>,
 }
 
 impl Coordinator {
     pub(super) fn claim(&mut self, state: Claiming) -> Next<Outcome> {
-        let Some(Claimant { home_table, name_hash }) = self.claimant else {
+        let Some(claimant @ Claimant { home_table, name_hash, names }) = self.claimant else {
             return self.prepare_all();
         };
         let claim = Claim { identity: self.identity.clone(), name_hash };
-        let step = Step::Claim { claim, replaces: state.replaces, consulted: state.consulted };
-        self.send(state, Sent::Claim, token_address(home_table, self.identity.token).request(step))
+        let (replaces, consulted) = (state.contested.map(|it| it.0), state.consulted);
+        let step = match claimant.has_principal() {
+            true => Step::ClaimAs { claim, names, replaces, consulted },
+            false => Step::Claim { claim, replaces, consulted },
+        };
+        self.send(state, Sent::Claim, token_address(home_table, names.shared).request(step))
     }
 
     pub(super) fn advance_claim(
@@ -70,11 +90,17 @@ impl Coordinator {
         response: Response,
     ) -> Next<Outcome> {
         use TransactReply::{Absent, Claimed, Committed, Done, Inherited, Mismatch};
-        let find = Step::FindClaim { token: self.identity.token };
+        let claimant = self.claimant.expect("it has sent a claim");
+        let find = match claimant.has_principal() {
+            true => Step::FindClaimAs(claimant.names),
+            false => Step::FindClaim { token: claimant.names.shared },
+        };
         match (std::mem::take(&mut state.sent), response) {
             (Sent::Claim, Ok(Done)) => self.prepare_all(),
             // A node or a router of an earlier release does not know the step.
-            (Sent::Claim, Err(failure)) if failure.is(ErrorCode::MalformedMessage) => {
+            (Sent::Claim, Err(failure))
+                if failure.is(ErrorCode::MalformedMessage) && !claimant.has_principal() =>
+            {
                 self.prepare_all()
             }
             (Sent::Claim, Ok(Inherited { group, parent })) => {
@@ -88,6 +114,8 @@ impl Coordinator {
             (Sent::Resolve(at), Ok(Absent(_) | Committed(_)))
             | (Sent::Lookup, Ok(Absent(Some(at)))) => self.find_receipt(state, &at),
             (Sent::Lookup, Ok(Mismatch)) => Next::done(Outcome::Mismatch),
+            // The principal's claim would hide the shared one, which alone leads to this receipt.
+            (Sent::Lookup, Ok(Committed(_))) if claimant.has_principal() => self.prepare_all(),
             // A receipt for the same actions is at this request's home, where Decide finds it again.
             (Sent::FindClaim, Ok(Absent(None)))
             | (Sent::Lookup, Ok(Absent(None) | Committed(_))) => self.claim(state),
@@ -108,9 +136,9 @@ impl Coordinator {
 
     /// Begins to find out whether another claim may be replaced.
     fn contest(&mut self, mut state: Claiming, other: Claim) -> Next<Outcome> {
-        let Claimant { home_table, name_hash } = self.claimant.expect("it has sent a claim");
+        let Claimant { home_table, name_hash, .. } = self.claimant.expect("it has sent a claim");
         let Identity { attempt, token, home } = other.identity;
-        state.replaces = Some(attempt);
+        state.contested = Some((attempt, token));
         if home.table == home_table || self.actions.iter().any(|it| it.address.table == home.table)
         {
             if planted::has(Bug::ReplaceLiveClaim) {
@@ -128,7 +156,8 @@ impl Coordinator {
     }
 
     fn find_receipt(&mut self, state: Claiming, at: &Address) -> Next<Outcome> {
-        let step = Step::Lookup { token: self.identity.token, digest: self.digest };
+        let (_, token) = state.contested.expect("only a contest looks for a receipt");
+        let step = Step::Lookup { token, digest: self.digest };
         self.send(state, Sent::Lookup, at.request(step))
     }
 

@@ -17,8 +17,18 @@ fn with_token(actions: &[(Op, usize)], random: u64) -> Request<'static> {
 }
 
 fn run(cluster: &mut Cluster, actions: &[(Op, usize)], random: u64) -> Outcome {
+    run_as(None, cluster, actions, random)
+}
+
+fn run_as(
+    who: Option<&str>,
+    cluster: &mut Cluster,
+    actions: &[(Op, usize)],
+    random: u64,
+) -> Outcome {
     let name = if actions[0].1 == OTHER { "second" } else { "first" };
-    let (mut coordinator, next) = Coordinator::claiming(with_token(actions, random), name).unwrap();
+    let (mut coordinator, next) =
+        Coordinator::claiming_as(who, with_token(actions, random), name).unwrap();
     cluster.drive(next, |responses| coordinator.advance(responses, 0))
 }
 
@@ -26,6 +36,14 @@ fn run(cluster: &mut Cluster, actions: &[(Op, usize)], random: u64) -> Outcome {
 fn is_replay(outcome: &Outcome) -> bool {
     let Outcome::Committed { is_replay, .. } = outcome else { panic!("{outcome:?}") };
     *is_replay
+}
+
+fn split_home_table(cluster: &mut Cluster, splits: u8) {
+    for split in 1..=splits {
+        let cut = Address { table: HOME_TABLE_ID, key: vec![split] };
+        let child = cluster.0.last_mut().unwrap().change(|it| it.split(cut, 10 + u64::from(split)));
+        cluster.0.push(Shared::new(child));
+    }
 }
 
 /// Each has another home.
@@ -38,18 +56,67 @@ fn a_committed_token_is_a_mismatch_at_every_other_home_also_after_splits() {
         let mut cluster = Cluster::new();
         assert!(!is_replay(&run(&mut cluster, first, 0)));
         let counts = [X, Z, OTHER].map(|key| cluster.count(key));
-        for split in 1..=splits {
-            let cut = Address { table: HOME_TABLE_ID, key: vec![split] };
-            let child =
-                cluster.0.last_mut().unwrap().change(|it| it.split(cut, 10 + u64::from(split)));
-            cluster.0.push(Shared::new(child));
-        }
+        split_home_table(&mut cluster, splits);
         for other in REQUESTS.into_iter().filter(|it| *it != first) {
             assert_eq!(run(&mut cluster, other, 1), Outcome::Mismatch, "{first:?}, {other:?}");
         }
         assert!(is_replay(&run(&mut cluster, first, 2)));
         assert_eq!([X, Z, OTHER].map(|key| cluster.count(key)), counts);
     }
+}
+
+/// Each pair of different requests, also with one home, and a number of splits.
+fn pairs() -> impl Iterator<Item = (&'static [(Op, usize)], &'static [(Op, usize)], u8)> {
+    let all = || REQUESTS.into_iter().chain([&[(Add, X)][..], &[(Add, OTHER), (Add, X)]]);
+    let pairs = all().flat_map(move |a| all().flat_map(move |b| [(a, b, 0), (a, b, 2)]));
+    pairs.filter(|(first, second, _)| first != second)
+}
+
+#[test]
+fn only_the_mismatch_is_per_principal() {
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(Some);
+    for (first, second, splits) in pairs() {
+        let cluster = &mut Cluster::new();
+        assert!(!is_replay(&run_as(ada, cluster, first, 0)));
+        split_home_table(cluster, splits);
+        assert_eq!(run_as(ada, cluster, second, 1), Outcome::Mismatch, "{first:?}, {second:?}");
+        assert!(!is_replay(&run_as(bob, cluster, second, 2)));
+        assert_eq!(run_as(bob, cluster, first, 3), Outcome::Mismatch);
+        let counts = [X, Z, OTHER].map(|key| cluster.count(key));
+        for (who, actions) in [(ada, first), (bob, second), (eve, first), (None, second)] {
+            assert!(is_replay(&run_as(who, cluster, actions, 4)), "{who:?}, {actions:?}");
+        }
+        assert_eq!(run_as(eve, cluster, second, 5), Outcome::Mismatch, "a replay uses the token");
+        assert_eq!([X, Z, OTHER].map(|key| cluster.count(key)), counts);
+    }
+}
+
+#[test]
+fn a_token_that_was_used_without_a_principal_binds_all_for_its_ten_minutes() {
+    for (first, second, splits) in pairs() {
+        let (cluster, ada) = (&mut Cluster::new(), Some("ada"));
+        assert!(!is_replay(&run(cluster, first, 0)));
+        split_home_table(cluster, splits);
+        cluster.pass(RECEIPT_MICROS - 1);
+        for random in [1, 3] {
+            assert_eq!(run_as(ada, cluster, second, random), Outcome::Mismatch);
+            assert!(is_replay(&run_as(ada, cluster, first, random + 1)));
+        }
+        cluster.pass(MINUTE_MICROS);
+        assert!(!is_replay(&run_as(ada, cluster, second, 5)));
+    }
+}
+
+#[test]
+fn a_principals_transaction_has_four_rounds() {
+    let request = with_token(REQUESTS[0], 0);
+    let (mut coordinator, next) = Coordinator::claiming_as(Some("ada"), request, "first").unwrap();
+    let mut rounds = Vec::new();
+    Cluster::new().drive(next, |responses| {
+        rounds.push(responses.len());
+        coordinator.advance(responses, 0)
+    });
+    assert_eq!(rounds, [1; 4]);
 }
 
 #[test]
@@ -151,7 +218,10 @@ fn golden_bytes_of_a_claim() {
     let claim = Claim { identity: Identity { attempt, token: 7, home }, name_hash: 3 };
     let row = ClaimRow { claim, commit_micros_max: 4 };
     let golden = [[1, 2, 3, 4, 5].map(u64::to_le_bytes).as_flattened(), &[1, 0, 0, 0, 6]].concat();
-    assert_eq!(row.to_bytes(), golden);
+    assert_eq!(row.to_bytes(7), golden);
+    let of_principal = [&golden[..], &7u64.to_le_bytes()].concat();
+    assert_eq!(row.to_bytes(8), of_principal);
+    assert_eq!(ClaimRow::parse(8, &of_principal).as_ref(), Some(&row));
     assert_eq!(ClaimRow::parse(7, &golden), Some(row));
     assert!((0..golden.len()).all(|length| ClaimRow::parse(7, &golden[..length]).is_none()));
     assert_eq!(ClaimRow::position(7), TransactionRow::Receipt(0xffff_ffff_ffff_fff8));

@@ -64,6 +64,8 @@ pub(super) struct Scenario {
     pub(super) jobs: &'static [Job],
     /// The first so many jobs claim their tokens. The others are clients of an earlier release.
     pub(super) claimants: usize,
+    /// The principals of the first so many claimants.
+    pub(super) principals: &'static [&'static str],
     /// Keys and counts, in this order.
     pub(super) plain_writes: &'static [(usize, u8)],
     pub(super) faults: &'static [Fault],
@@ -205,10 +207,14 @@ impl Scenario {
         (token, actions)
     }
 
-    /// The commit of any job that has this one's token.
+    /// The commit of any job that has this one's token, and its actions or its principal (**Rule (tokens)**).
     fn commit_of_token(&self, world: &World, job: usize) -> Option<(usize, Attempt)> {
-        let token = self.write_of(job).0;
-        world.commits.iter().copied().find(|(other, _)| self.write_of(*other).0 == token)
+        let (token, actions) = self.write_of(job);
+        world.commits.iter().copied().find(|(other, _)| {
+            let has_same_principal = self.principals.get(*other) == self.principals.get(job);
+            let (other_token, other_actions) = self.write_of(*other);
+            other_token == token && (other_actions == actions || has_same_principal)
+        })
     }
 
     fn set_serial(&self, world: &mut World, serial: Counts) {
@@ -449,7 +455,11 @@ impl Model for Scenario {
             Job::Write(token, actions) => {
                 let request = request(actions.iter().map(action).collect(), token, number as u64);
                 let begun = match number < self.claimants {
-                    true => Coordinator::claiming(request, "first"),
+                    true => Coordinator::claiming_as(
+                        self.principals.get(number).copied(),
+                        request,
+                        "first",
+                    ),
                     false => Coordinator::new(request),
                 };
                 Client::of_coordinator(begun.unwrap())

@@ -154,6 +154,28 @@ fn a_retry_commits_once_whether_or_not_its_coordinator_claims() {
 }
 
 #[test]
+fn an_equal_request_commits_once_whichever_principal_sends_it() {
+    let transfers = scenario(&[TRANSFER, TRANSFER], (0, &[]), &["replayed", "in progress"]);
+    let singles = scenario(&[SINGLE, SINGLE], (1, &[Timeout, NewLeader, Pause]), &["replayed"]);
+    for (claimants, principals) in [(2, &["ada", "bob"][..]), (2, &["ada"]), (1, &["ada"])] {
+        check("principals' transfers", Scenario { claimants, principals, ..transfers });
+        check("principals", Scenario { claimants, principals, ..singles });
+    }
+}
+
+#[test]
+fn different_requests_with_one_token_exclude_each_other_only_for_one_principal() {
+    let jobs = &[SINGLE, Write("a", &[(Add, X), (Add, W)])];
+    let faults = (1, &[Timeout, NewLeader, SplitHomeTable][..]);
+    for (principals, sometimes) in
+        [(&["ada", "ada"], &["mismatch"]), (&["ada", "bob"], &["two committed"])]
+    {
+        let scenario = Scenario { claimants: 2, principals, ..scenario(jobs, faults, sometimes) };
+        check("one home", scenario);
+    }
+}
+
+#[test]
 fn a_decision_survives_a_split_of_its_home() {
     check("split", split());
 }

@@ -146,9 +146,12 @@ impl Items {
             return Ok((TransactReply::Rejected(refusal.into()), None));
         }
         // A member of an earlier release would never delete the claim.
-        if matches!(request.step, ArchivedStep::Claim { .. })
-            && groups.cluster().is_some_and(|it| it.version() < ClusterVersion::COMPLETENESS)
-        {
+        let logged_since = match request.step {
+            ArchivedStep::Claim { .. } => ClusterVersion::COMPLETENESS,
+            ArchivedStep::ClaimAs { .. } => ClusterVersion::PRINCIPAL_TOKENS,
+            _ => ClusterVersion::FIRST,
+        };
+        if groups.cluster().is_some_and(|it| it.version() < logged_since) {
             return Ok((TransactReply::Done, None));
         }
         groups.load_queue(group)?;

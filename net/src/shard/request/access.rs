@@ -63,7 +63,9 @@ fn check_step(rights: &Rights, table: &str, step: &ArchivedStep) -> Result<(), S
         | ArchivedStep::Release(_)
         | ArchivedStep::Resolve { .. }
         | ArchivedStep::Claim { .. }
-        | ArchivedStep::FindClaim { .. } => &[],
+        | ArchivedStep::FindClaim { .. }
+        | ArchivedStep::ClaimAs { .. }
+        | ArchivedStep::FindClaimAs(_) => &[],
     };
     // A condition check takes a lock, so a reader needs these steps too. All clients share the home table.
     if actions.is_empty() && table != HOME_TABLE && !rights.allow(Right::Read, table) {

@@ -303,22 +303,49 @@ impl Client {
         }
     }
 
+    /// The principal and the token of one request of an operation.
+    fn sender(
+        &self,
+        id: Id,
+        shared_token: Option<Id>,
+        writes: &[Write],
+    ) -> (Option<String>, String) {
+        let token = shared_token.unwrap_or(id).to_string();
+        // These changes name their operation, so no other request is equal.
+        let is_unique = writes.iter().any(|it| matches!(it.change, Change::Put | Change::Add(_)));
+        let has_principals = self.shared().has_principals;
+        match shared_token {
+            _ if !has_principals => (None, token),
+            Some(_) => (Some("one".to_owned()), token),
+            None if is_unique && id.is_multiple_of(2) => {
+                (Some(format!("{id}.{}", self.below(2))), format!("common {}", id / 16))
+            }
+            None => (Some(self.below(3)).filter(|it| *it > 0).map(|it| it.to_string()), token),
+        }
+    }
+
     async fn request(&self, id: Id, shared_token: Option<Id>, writes: &[Write]) -> Answer {
         let (host, began) = (self.host(), self.host().elapsed());
         let behind_micros = if self.one_in(50) { WRONG_CLOCK_MICROS } else { self.below(400_000) };
         let actions = self.locate_all(writes.iter().map(|write| (write.key, write.action(id))));
         let home_table = self.shared().tables[2].as_ref().map(|table| table.id.0);
+        let (principal, token) = self.sender(id, shared_token, writes);
         let request = Request {
             actions,
-            token: Some(&shared_token.unwrap_or(id).to_string()),
+            token: Some(&token),
             home_table,
             now_micros: host.now_micros() - behind_micros,
             random: host.random(),
             timeout_micros: TIMEOUT_MICROS,
         };
         let has_claims = self.shared().has_claims;
-        let begun = match has_claims && (shared_token.is_some() || !self.one_in(4)) {
-            true => Coordinator::claiming(request, &keys::table(writes[0].key).to_string()),
+        let must_claim = shared_token.is_some() || principal.is_some();
+        let begun = match has_claims && (must_claim || !self.one_in(4)) {
+            true => Coordinator::claiming_as(
+                principal.as_deref(),
+                request,
+                &keys::table(writes[0].key).to_string(),
+            ),
             false => Coordinator::new(request),
         };
         let (mut coordinator, next) = begun.expect("the keys differ");

@@ -14,6 +14,9 @@
 //!
 //! In another fourth, no client claims its token, as in earlier releases. In the remaining runs, some tokens are used
 //! for two different transactions (**Rule (token claims)**), and the retries of others mix both kinds of coordinator.
+//!
+//! In a third of those, requests have principals (**Rule (tokens)**). Retries come from other principals, or from none,
+//! and different principals use one token for different transactions.
 
 mod client;
 mod connection;
@@ -105,6 +108,8 @@ struct Shared {
     has_claims: bool,
     /// Different transactions use one token, which only a cluster with claims detects.
     shares_tokens: bool,
+    /// Requests have principals, which needs cluster version 17 from the start.
+    has_principals: bool,
     is_stopping: bool,
     /// One attempt in five loses all its Commits.
     loses_commits: bool,
@@ -196,7 +201,10 @@ impl Transacting {
         };
         let has_claims = !options.seed.is_multiple_of(4);
         let shares_tokens = has_claims && !crate::upgrade::starts_at_version_12(options);
-        let shared = Shared { has_retries, has_claims, shares_tokens, ..Shared::default() };
+        let has_principals =
+            matches!(options.seed % 8, 5 | 6) && crate::upgrade::Upgrade::draw(options).is_none();
+        let shared =
+            Shared { has_retries, has_claims, shares_tokens, has_principals, ..Shared::default() };
         let shared = Rc::new(RefCell::new(shared));
         let has_routers = options.routers;
         Transacting { shared, random, has_routers, receipt_micros, loss, is_settled: false }
