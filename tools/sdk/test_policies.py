@@ -351,6 +351,51 @@ class Policies(Case):
         owner.create_table(**definition("shared"))
         becomes(None, owner.get_item, **item)
 
+    def test_a_tables_tags_decide_from_its_creation_on_and_change_online(self) -> None:
+        site, item = self.site, {"TableName": "tagged", "Key": {"pk": {"S": "a"}}}
+        site.run("policies", "put", "teams", site.file("teams.json", in_manual("policies.md")[1]))
+        red, blue = (
+            site.client(site.new_key(it, "--policy", "teams", "--tag", f"team={it}"))
+            for it in ["red", "blue"]
+        )
+        tags = {"Tags": [{"Key": "team", "Value": "red"}]}
+        self.fails(DENIED, "dynamodb:CreateTable", blue.create_table, **definition("tagged", **tags))
+        arn = red.create_table(**definition("tagged", **tags))["TableDescription"]["TableArn"]
+        red.get_waiter("table_exists").wait(TableName="tagged", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+        self.fails(DENIED, "dynamodb:DescribeTable", blue.describe_table, TableName="tagged")
+        becomes(None, red.get_item, **item)
+        becomes(DENIED, blue.get_item, **item)
+        site.owner.tag_resource(ResourceArn=arn, Tags=[{"Key": "team", "Value": "blue"}])
+        becomes(None, blue.get_item, **item)
+        becomes(DENIED, red.get_item, **item)
+        self.assertIn("allowed", site.run("policies", "explain", "--key", "blue", "GetItem", "tagged"))
+
+    def test_an_equal_transaction_runs_once_and_only_its_mismatch_is_per_principal(self) -> None:
+        site = self.site
+        site.owner.create_table(**definition("counts"))
+        becomes(None, site.owner.get_item, TableName="counts", Key={"pk": {"S": "a"}})
+        ada, bob, eve = (site.client(site.new_key(it, "--write", "counts")) for it in ["ada", "bob", "eve"])
+
+        def add(client: Any, amount: int) -> str | None:
+            update = {"TableName": "counts", "Key": {"pk": {"S": "a"}}, "UpdateExpression": "ADD n :n"}
+            items = [{"Update": update | {"ExpressionAttributeValues": {":n": {"N": str(amount)}}}}]
+            return error_of(lambda: client.transact_write_items(TransactItems=items, ClientRequestToken="order-1"))
+
+        mismatch = "IdempotentParameterMismatchException"
+        eventually(lambda: add(ada, 1) is None)
+        self.assertEqual([add(bob, 10), add(eve, 1), add(ada, 10), add(bob, 10)], [None, None, mismatch, None])
+        item = site.owner.get_item(TableName="counts", Key={"pk": {"S": "a"}}, ConsistentRead=True)["Item"]
+        self.assertEqual(item["n"], {"N": "11"})
+
+    def test_a_right_beside_a_confining_policy_gets_a_warning(self) -> None:
+        cluster = ["--certificates", f"{self.site.directory}/certificates"]
+        cluster += ["--cluster", self.site.nodes[0].ready["native"]]
+        for words in [
+            ["keys", "create", "wide", "--policy", "tenant", "--read", "ord*"],
+            ["policies", "attach", "tenant", "--key", "wide"],
+        ]:
+            self.assertIn("policy tenant do not confine --read ord*", forebay("admin", *words, *cluster).stderr)
+
     def test_a_key_assumes_a_role_for_one_tenant(self) -> None:
         site = self.site
         sts = site.client(site.new_key("backend", "--read", "none"), service="sts")

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use forebay_core::calendar;
 use forebay_dynamodb::auth::signed_request;
 use serde_json::{Value, json};
 
@@ -259,4 +260,134 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
     assert!(
         files_with(&archive, MARKERS[0]).is_empty() && files_with(dir.path(), &secret).is_empty()
     );
+}
+
+/// Makes a cluster key and an archive in `dir`. Returns the nodes' sections for both, and the key's file.
+fn encrypted_archive(dir: &Path) -> (String, PathBuf) {
+    let [archive, key] = ["archive", "key"].map(|it| dir.join(it));
+    well(forebay(&["generate", "key", text(&key)]));
+    (
+        format!(
+            "[archive]\nurl = {archive:?}\ninterval_seconds = 0.2\n[encryption]\nkey_file = {key:?}\n"
+        ),
+        key,
+    )
+}
+
+/// Makes one change of keys or policies, and waits until the archive in `dir` has another access list.
+fn archived(dir: &Path, change: impl FnOnce()) {
+    let newest = || {
+        files_with(&dir.join("archive"), "/access-list/")
+            .into_iter()
+            .rfind(|it| !text(it).contains('#'))
+    };
+    let before = newest();
+    change();
+    wait_for("the access list's upload", || newest() > before);
+}
+
+#[test]
+#[cfg_attr(quick, ignore = "slow")]
+fn a_recovery_takes_the_keys_and_policies_that_its_survivor_lacks_from_the_archive() {
+    let Some(dir) = scratch() else { return };
+    let ((sections, key), dir) = (encrypted_archive(dir.path()), dir.path());
+    let mut nodes = Layout::of(3).sections(&sections).start(dir);
+    nodes.init(3);
+    let change = |nodes: &Nodes, line: &str| {
+        archived(dir, || {
+            wait_for(line, || code(&run(nodes.node(0), &format!("admin {line}"))) == 0)
+        });
+    };
+    ["kept", "revoked"].iter().for_each(|it| change(&nodes, &format!("keys create {it} --read *")));
+    nodes.wait_until_equal();
+    nodes.kill(2);
+    let policy = dir.join("policy.json");
+    fs::write(&policy, r#"{"Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}"#).unwrap();
+    let put = format!("policies put denies {}", text(&policy));
+    for line in [
+        &put,
+        "policies attach denies --key kept",
+        "keys revoke revoked",
+        "keys create late --read *",
+    ] {
+        change(&nodes, line);
+    }
+    let expected = well(run(nodes.node(0), "admin keys list"));
+    assert!(expected.contains("policies denies") && !expected.contains("revoked"), "{expected}");
+    (0..2).for_each(|place| nodes.kill(place));
+    nodes.restart(2);
+    let [first, second] = [0, 1].map(|place| nodes.natives[place]);
+    well(run(
+        nodes.node(2),
+        &format!("admin recover --yes --cluster-key {} --lost {first} {second}", text(&key)),
+    ));
+    assert_eq!(well(run(nodes.node(2), "admin keys list")), expected);
+    assert!(well(run(nodes.node(2), "admin policies show denies")).contains("Deny"));
+    nodes.stop();
+}
+
+#[test]
+#[cfg_attr(quick, ignore = "slow")]
+fn a_restore_of_everything_neither_loses_a_deleted_tables_policy_nor_renames_a_key_that_policies_name()
+ {
+    let Some(dir) = scratch() else { return };
+    let ((sections, key), dir) = (encrypted_archive(dir.path()), dir.path());
+    let node = start(dir, "lost", &sections);
+    wait_for("archiving", || code(&run(&node, "backup list")) == 0);
+    let names = ["open", "guarded"];
+    names.iter().for_each(|it| drop(well(run(&node, &format!("tables create {it} --key id:S")))));
+    let mut owner = Value::Null;
+    archived(dir, || {
+        let created = run(&node, "admin keys create owner --read * --write * --admin * --json");
+        owner = serde_json::from_str(&well(created)).unwrap();
+    });
+    let owner = ["AccessKeyId", "SecretAccessKey"].map(|it| owner[it].as_str().unwrap().to_owned());
+    let statement =
+        json!({ "Effect": "Deny", "Principal": "*", "Action": "dynamodb:Scan", "Resource": "*" });
+    let by_name = dir.join("policy.json");
+    let own = r#"{"Statement":{"Effect":"Allow","Action":"*","Resource":"arn:*:*:*:*:table/${aws:username}"}}"#;
+    fs::write(&by_name, own).unwrap();
+    well(run(&node, &format!("admin policies put own {}", text(&by_name))));
+    let put = json!({
+        "ResourceArn": "arn:aws:dynamodb:r:1:table/guarded", "Policy": json!({ "Statement": statement }).to_string(),
+    });
+    wait_for("a valid key", || is_accepted(&node, &owner, "PutResourcePolicy", &put));
+    let is_archived = |time: &str| {
+        let export = |table| {
+            run(&node, &format!("export {table} - --time {time} --cluster-key {}", text(&key)))
+        };
+        names.iter().all(|table| code(&export(table)) == 0)
+    };
+    wait_for("both tables' snapshots", || is_archived("now"));
+    let time = calendar::utc(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 1);
+    wait_for("a restorable time", || is_archived(&time));
+    for table in names {
+        well(run(&node, &format!("tables delete {table} --yes")));
+    }
+    wait_for("the tables' end", || {
+        !names.iter().any(|it| well(run(&node, "tables list")).contains(it))
+    });
+    wait_for("the policy's end", || !well(run(&node, "admin policies list")).contains("guarded"));
+    // The archive now has a list that follows the policy's end.
+    archived(dir, || drop(create_key(&node, "first")));
+    archived(dir, || drop(create_key(&node, "second")));
+    let (new, archive) = (start(dir, "new", ""), dir.join("archive"));
+    let all = format!(
+        "restore --all --archive {} --cluster-key {} --time {time}",
+        text(&archive),
+        text(&key)
+    );
+    refused_with(run(&new, &all), 2, &["resource policy", "--skip guarded"]);
+    assert!(!well(run(&new, "tables list")).contains("open"));
+    create_key(&new, "owner");
+    refused_with(run(&new, &format!("{all} --skip guarded")), 2, &["keys revoke owner"]);
+    well(run(&new, "admin keys revoke owner"));
+    let output = run(&new, &format!("{all} --skip guarded"));
+    assert!(
+        stderr(&output).contains("table open was deleted after that time; delete it again"),
+        "{}",
+        stderr(&output)
+    );
+    well(output);
+    [node, new].into_iter().for_each(|it| drop(it.stop()));
 }

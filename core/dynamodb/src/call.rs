@@ -15,6 +15,7 @@
 //!
 //! *Invariant*: a call responds only when all its tasks are complete.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use forebay_core::message::transact::Address;
@@ -29,7 +30,7 @@ use crate::faults::{Injection, Subject};
 use crate::http::{Request, Response};
 use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
-use crate::operations::{self, Asker, Context, IndexTable, Next, Operation};
+use crate::operations::{self, Asker, Context, IndexTable, Next, Objection, Operation};
 use crate::sts;
 
 /// How a router serves the API.
@@ -142,6 +143,8 @@ pub struct Call {
     authority: Option<Box<Authority>>,
     /// Whether the policies have allowed the call on the tables that were last resolved.
     is_allowed: bool,
+    /// The table whose description the call awaits, because the policies need its tags.
+    describing: Option<String>,
 }
 
 impl Call {
@@ -189,11 +192,12 @@ impl Call {
             },
             _ => None,
         };
-        let context = Context {
+        let mut context = Context {
             options,
             namespace,
             region: request.region,
             host: request.host,
+            principal: None,
             now_micros: request.unix_seconds * 1_000_000,
             monotonic: Nanos(0),
             tables: Vec::new(),
@@ -226,6 +230,7 @@ impl Call {
             }
         }
         let administrator = key.filter(|_| right == Some(Right::Admin)).map(|it| it.name.clone());
+        context.principal = caller.map(|it| it.0.principal);
         Ok(Call {
             operation,
             context,
@@ -239,6 +244,7 @@ impl Call {
             invocation,
             authority,
             is_allowed: false,
+            describing: None,
         })
     }
 
@@ -339,6 +345,7 @@ impl Call {
                 let next = self.operation.partition_found(&self.context, first);
                 return self.step(Ok(next), false);
             }
+            Completion::Reply(reply) if self.describing.is_some() => return self.described(&reply),
             Completion::Reply(reply) if self.resolving.is_empty() => {
                 let next = self.operation.reply(&self.context, index, &reply);
                 // A retried transaction is compared with the original by a digest that includes the ids of its tables.
@@ -382,27 +389,60 @@ impl Call {
                     false => self.operation.lookup_failed(tables.len(), error),
                 };
             if let Err(error) = found.or_else(go_on) {
-                let response = self.denial(false).unwrap_or_else(|| error.response());
-                return self.respond(response);
+                return self.objection(false).unwrap_or_else(|| self.respond(error.response()));
             }
         }
         self.start()
     }
 
-    /// The response to a call that the policies deny. See [`Asker::is_valid`].
-    fn denial(&mut self, is_valid: bool) -> Option<Response> {
+    /// The next step of a call that the policies do not allow yet. See [`Asker::is_valid`].
+    fn objection(&mut self, is_valid: bool) -> Option<Step> {
         let authority = self.authority.as_deref().filter(|_| !self.is_allowed)?;
         let (context, name, right) = (&self.context, operation_name(&self.target), self.right);
-        let asked = self.operation.ask(&Asker { authority, context, name, right, is_valid });
+        let steps = Cell::new(0);
+        let asked = self.operation.ask(&Asker { authority, context, name, right, is_valid, steps });
         self.is_allowed = is_valid && asked.is_ok();
-        let (error, table) = *asked.err()?;
-        Some(error.denial(Some(&authority.principal.name), &self.target, &table))
+        Some(match *asked.err()? {
+            Objection::Denied(error, table) => {
+                self.respond(error.denial(Some(&authority.principal.name), &self.target, &table))
+            }
+            Objection::UnknownTags(table) => self.find_tags(table),
+        })
+    }
+
+    /// Handles a table that the access list lacks, because it is new or does not exist.
+    ///
+    /// An operation on a table goes to the system group in any case, so it asks there. So does every call in `dev`,
+    /// which has no access list. Any other request for items fails, until the list or the table's record is current.
+    fn find_tags(&mut self, table: String) -> Step {
+        let is_described = |it: &Authority| it.described.iter().any(|it| it.0 == table);
+        let has_record = self.context.tables.iter().any(|it| it.name == table);
+        if has_record && self.context.options.policy.is_none()
+            || self.authority.as_deref().is_some_and(is_described)
+        {
+            let message =
+                "The table's tags, which a policy depends on, have not reached this router yet";
+            return self.step(Err(Error::new(Exception::ServiceUnavailable, message)), true);
+        }
+        let request = operations::describe_request(&table);
+        self.describing = Some(table);
+        self.step(Ok(request), false)
+    }
+
+    fn described(&mut self, reply: &NativeReply) -> Step {
+        let table = self.describing.take().expect("the call awaits a description");
+        match (operations::described_tags(reply, &table), &mut self.authority) {
+            (Ok(tags), Some(authority)) => authority.described.push((table, tags)),
+            (Ok(_), None) => unreachable!("only policies need tags"),
+            (Err(error), _) => return self.respond(error.response()),
+        }
+        self.start()
     }
 
     fn start(&mut self) -> Step {
         let next = self.operation.start(&self.context);
-        if let Some(denial) = self.denial(next.is_ok()) {
-            return self.respond(denial);
+        if let Some(step) = self.objection(next.is_ok()) {
+            return step;
         }
         let is_stale = next.is_err();
         let mut step = self.step(next, is_stale);

@@ -15,7 +15,8 @@ macro_rules! actions {
         }
 
         impl Action {
-            pub(crate) const ALL: &[Action] = &[$(Action::$dynamodb,)* $(Action::$sts,)*];
+            /// Every action.
+            pub const ALL: &[Action] = &[$(Action::$dynamodb,)* $(Action::$sts,)*];
 
             /// The action with exactly this name, which has no service prefix.
             #[must_use]

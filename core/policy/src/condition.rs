@@ -167,6 +167,14 @@ impl Condition {
                 one
             }
         };
+        // These operators compare a value's first bytes, and the others parse or convert all of it.
+        let steps = match family {
+            Family::Equals | Family::Like | Family::Binary => values.len(),
+            _ => values.iter().map(|it| 8 + it.len() / 4).sum(),
+        };
+        if !facts.spend(steps * self.operands.len()) {
+            return !is_allow;
+        }
         let passes =
             |value: &&str| self.operands.iter().any(|it| it.matches(value, facts)) != is_negated;
         match set {

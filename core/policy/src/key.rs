@@ -33,6 +33,8 @@ pub enum Key {
     FederatedProvider,
     /// `aws:RequestTag/NAME`, with the name in lower case.
     RequestTag(String),
+    /// `aws:ResourceTag/NAME`, with the name in lower case.
+    ResourceTag(String),
     /// `aws:TagKeys`
     TagKeys,
     /// `aws:SourceIp`
@@ -94,6 +96,7 @@ impl Key {
             }
             _ if let Some(tag) = tag("aws:principaltag/") => Key::PrincipalTag(tag.to_owned()),
             _ if let Some(tag) = tag("aws:requesttag/") => Key::RequestTag(tag.to_owned()),
+            _ if let Some(tag) = tag("aws:resourcetag/") => Key::ResourceTag(tag.to_owned()),
             _ => {
                 let is_issuer = |it: &str| {
                     let host = it.split(['/', ':']).next().unwrap_or_default();
@@ -144,6 +147,12 @@ impl<'a> From<Option<&'a str>> for Values<'a> {
 pub trait Facts {
     /// The values of one key.
     fn get(&self, key: &Key) -> Values<'_>;
+
+    /// Accounts for steps of matching, each of about one comparison. After false, the evaluation ends early, and its
+    /// result must not be used.
+    fn spend(&self, _steps: usize) -> bool {
+        true
+    }
 }
 
 /// A request without any key.

@@ -1,6 +1,7 @@
 //! Text with wildcards and variables. A variable's value is always literal, so a tag `*` matches only a star.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use crate::key::{Facts, Key, Values};
 
@@ -87,16 +88,33 @@ impl Pattern {
                 Some(rest) => (next + 1, rest),
                 None => {
                     star = star.and_then(|(after, from)| Some((after, without_first(from)?)));
-                    let Some(retry) = star else { return false };
+                    let Some(retry) = star.filter(|it| facts.spend(self.steps(it.0..next))) else {
+                        return false;
+                    };
                     retry
                 }
             };
         }
     }
 
+    /// The work of matching these parts, and of failing on the next.
+    fn steps(&self, matched: Range<usize>) -> usize {
+        let steps = |part: &Part| match part {
+            Part::Text(text) => 1 + text.len() / 64,
+            Part::Variable(..) => 16,
+            _ => 1,
+        };
+        1 + self.0.iter().take(matched.end + 1).skip(matched.start).map(steps).sum::<usize>()
+    }
+
     /// The text of a pattern without wildcards. None if a variable has no value.
     pub(crate) fn expanded(&self, facts: &dyn Facts) -> Option<String> {
         self.0.iter().map(|it| it.literal(facts)).collect()
+    }
+
+    /// The pattern with a star for each wildcard and variable.
+    pub(crate) fn outline(&self) -> String {
+        self.0.iter().map(|it| if let Part::Text(text) = it { text } else { "*" }).collect()
     }
 
     /// The pattern with its variables' values, for an explanation.

@@ -238,3 +238,20 @@ fn warnings_and_explanations_name_the_statement() {
     let expected = r#"statement 2 (Own) fails on ForAllValues:StringEquals dynamodb:LeadingKeys ["ann"]; the request has "bob""#;
     assert_eq!(policy.explain(&question), [expected]);
 }
+
+#[test]
+fn a_value_has_at_most_64_parts() {
+    let like = |value: String| {
+        let condition = json!({ "StringLike": { "dynamodb:Attributes": value } });
+        json!({ "Effect": "Allow", "Action": "*", "Resource": "*", "Condition": condition })
+    };
+    let on = |path: String| {
+        let arn = format!("arn:aws:dynamodb:*:*:table/{path}");
+        json!({ "Effect": "Allow", "Action": "*", "Resource": arn })
+    };
+    for statement in [like, on] {
+        assert!(parse(Kind::Identity, statement("a?".repeat(32))).is_ok());
+        let invalid = parse(Kind::Identity, statement("a?".repeat(32) + "*")).unwrap_err();
+        assert!(invalid.to_string().contains("at most 64 wildcards"), "{invalid}");
+    }
+}

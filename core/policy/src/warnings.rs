@@ -2,7 +2,7 @@
 
 use crate::action::Action::{self, *};
 use crate::key::Key;
-use crate::{Policy, Statement};
+use crate::{Policy, Resource, Statement};
 
 /// These return whole items with any key.
 const COPYING: &[Action] =
@@ -28,6 +28,31 @@ impl Policy {
     pub fn warnings(&self) -> Vec<String> {
         let allowing = self.statements.iter().filter(|it| it.is_allow);
         self.notes.iter().cloned().chain(allowing.flat_map(Statement::warnings)).collect()
+    }
+
+    /// Whether the policy allows one of these actions on a table of which `has_table` approves, but only under a
+    /// condition. `has_table` gets a name with `*` for each wildcard and variable.
+    #[must_use]
+    pub fn allows_conditionally(
+        &self,
+        actions: &[Action],
+        has_table: impl Fn(&str) -> bool,
+    ) -> bool {
+        let covers = |resource: &Resource| {
+            let path = resource.path.outline();
+            let table = path.strip_prefix("table/").or(path.contains('*').then_some("*"));
+            resource.matches_tables
+                && table.and_then(|it| it.split('/').next()).is_some_and(&has_table)
+        };
+        self.statements.iter().filter(|it| it.is_allow && !it.conditions.is_empty()).any(
+            |statement| {
+                actions.iter().any(|it| statement.actions.contains(*it))
+                    && statement
+                        .resources
+                        .as_ref()
+                        .is_none_or(|it| it.is_negated || it.all.iter().any(covers))
+            },
+        )
     }
 }
 

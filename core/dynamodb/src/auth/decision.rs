@@ -8,7 +8,7 @@ use std::sync::Arc;
 use forebay_core::calendar;
 use forebay_policy::{ACCOUNT, Action, Effect, Facts, Key, Policy, Question, Values, Who};
 
-use super::directory::ResourcePolicies;
+use super::directory::{Resources, Tags};
 use super::session::{Claims, Source};
 use super::{Directory, Grants, KeyInfo, RetryIds, Rights};
 use crate::http::Request;
@@ -30,6 +30,8 @@ pub(crate) struct Principal {
     pub(crate) user_id: String,
     /// What a write and its retries have in common, even across a refresh of their credentials.
     pub(crate) retry_scope: String,
+    /// Whether a transaction's token binds only this `retry_scope` (**Rule (tokens)**). That needs cluster version 17.
+    pub(crate) has_own_tokens: bool,
     pub(crate) retry_ids: RetryIds,
     pub(crate) rights: Rights,
     pub(crate) policies: Policies,
@@ -55,8 +57,7 @@ impl Principal {
 #[derive(Clone, Debug)]
 pub struct Caller<'a> {
     pub(crate) principal: Arc<Principal>,
-    /// None if no table has a policy.
-    resources: Option<&'a Arc<ResourcePolicies>>,
+    resources: Option<&'a Arc<Resources>>,
 }
 
 /// A key without policies, in a cluster without policies.
@@ -67,14 +68,11 @@ impl From<&KeyInfo> for Caller<'_> {
 }
 
 impl<'a> Caller<'a> {
-    pub(super) fn new(principal: Arc<Principal>, resources: &'a Arc<ResourcePolicies>) -> Self {
-        Caller { principal, resources: Some(resources).filter(|it| !it.is_empty()) }
+    pub(super) fn new(principal: Arc<Principal>, resources: &'a Arc<Resources>) -> Self {
+        Caller { principal, resources: Some(resources) }
     }
 
-    pub(crate) fn owned(
-        principal: Principal,
-        resources: Option<&'a Arc<ResourcePolicies>>,
-    ) -> Self {
+    pub(crate) fn owned(principal: Principal, resources: Option<&'a Arc<Resources>>) -> Self {
         Caller { principal: Arc::new(principal), resources }
     }
 
@@ -86,13 +84,14 @@ impl<'a> Caller<'a> {
 
     /// Whether the table or its streams have a policy.
     pub(crate) fn has_resource_policy(&self, table: &str) -> bool {
-        self.resources.is_some_and(|it| it.contains_key(table))
+        self.resources.is_some_and(|it| it.policies.contains_key(table))
     }
 
     pub(crate) fn authority(&self, origin: Origin) -> Authority {
         Authority {
             principal: Arc::clone(&self.principal),
             resources: self.resources.cloned(),
+            described: Vec::new(),
             origin,
         }
     }
@@ -138,7 +137,9 @@ impl Facts for Origin {
 #[derive(Debug)]
 pub(crate) struct Authority {
     pub(crate) principal: Arc<Principal>,
-    resources: Option<Arc<ResourcePolicies>>,
+    resources: Option<Arc<Resources>>,
+    /// The tables that the call has had to look up, each with its tags, or with None if it does not exist.
+    pub(crate) described: Vec<(String, Option<Tags>)>,
     origin: Origin,
 }
 
@@ -228,9 +229,15 @@ impl Authority {
         Question { who: Who::Signer(&self.principal.id), action, resource, facts }
     }
 
+    /// The tags of the table with this name, if the router knows them. `Some(None)` means that no such table exists.
+    pub(crate) fn tags(&self, table: &str) -> Option<Option<&Tags>> {
+        let described = self.described.iter().find(|it| it.0 == table).map(|it| it.1.as_ref());
+        described.or_else(|| Some(Some(&**self.resources.as_ref()?.tags.get(table)?)))
+    }
+
     /// The policy of the table or streams that the question is about.
     pub(super) fn resource_policy(&self, question: &Question<'_>) -> Option<&Policy> {
-        let resources = self.resources.as_ref()?;
+        let resources = Some(&self.resources.as_ref()?.policies).filter(|it| !it.is_empty())?;
         let mut parts = question.resource.strip_prefix("table/")?.split('/');
         resources.get(parts.next()?)?[usize::from(parts.next() == Some("stream"))].as_deref()
     }

@@ -1,9 +1,9 @@
 //! The access list in the form in which a router uses it: every policy is parsed once, when it arrives.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock};
 
-use forebay_policy::{ACCOUNT, Kind, Policy};
+use forebay_policy::{ACCOUNT, Kind, Policy, Values};
 
 use super::decision::{Caller, Principal};
 use super::session::{Claims, Source};
@@ -20,8 +20,41 @@ static DENY_ALL: LazyLock<Arc<Policy>> = LazyLock::new(|| {
     Arc::new(Policy::parse(text, Kind::Identity).expect("the policy is valid"))
 });
 
-/// By table name: the policy of the table, and that of its streams.
-pub(crate) type ResourcePolicies = HashMap<String, [Option<Arc<Policy>>; 2]>;
+/// What decisions need to know of tables, by their names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resources {
+    /// The policy of the table, and that of its streams.
+    pub(super) policies: HashMap<String, [Option<Arc<Policy>>; 2]>,
+    pub(super) tags: HashMap<String, Arc<Tags>>,
+}
+
+/// A table's tags, as policies see them.
+#[derive(Debug)]
+pub(crate) struct Tags {
+    pub(crate) table_id: u64,
+    /// By key, in lower case. None if several keys differ only in case.
+    values: BTreeMap<String, Option<String>>,
+}
+
+impl Tags {
+    pub(crate) fn new(table_id: u64, tags: &BTreeMap<String, String>) -> Tags {
+        let mut values = BTreeMap::new();
+        for (key, value) in tags {
+            values
+                .entry(key.to_lowercase())
+                .and_modify(|it| *it = None)
+                .or_insert(Some(value.clone()));
+        }
+        Tags { table_id, values }
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Values<'_> {
+        match self.values.get(key) {
+            Some(None) => Values::Unbounded,
+            found => found.and_then(Option::as_deref).into(),
+        }
+    }
+}
 
 /// The keys, roles, policies and issuers of a cluster.
 #[derive(Default)]
@@ -35,8 +68,10 @@ pub struct Directory {
     /// By [name](Issuer::name_of), with their URLs.
     pub(crate) issuers: HashMap<String, (u64, String, IssuerKeys)>,
     /// A running call keeps the version that it began with.
-    pub(super) resources: Arc<ResourcePolicies>,
+    pub(super) resources: Arc<Resources>,
     pub(crate) session_keys: Option<SessionKeys>,
+    /// Whether the entries come from the access list, which proves that cluster version 17 is active.
+    is_listed: bool,
 }
 
 pub(super) struct Key {
@@ -60,6 +95,7 @@ fn compile(document: &Document, kind: Kind) -> Arc<Policy> {
 impl Directory {
     /// Applies changes of the access list.
     pub fn apply<'c>(&mut self, changes: impl Iterator<Item = &'c Change> + Clone) {
+        self.is_listed = true;
         let mut changed_policies = Vec::new();
         for change in changes.clone() {
             let (kind, name) = change.name.split_once('/').unwrap_or((&change.name, ""));
@@ -84,6 +120,11 @@ impl Directory {
                 }
                 ("issuer", _) => _ = self.issuers.remove(name),
                 ("table", entry) => self.set_resource(name, entry),
+                (_, Some(Entry::Tags(it))) => {
+                    let tags = Arc::new(Tags::new(it.id, &it.tags));
+                    Arc::make_mut(&mut self.resources).tags.insert(name.to_owned(), tags);
+                }
+                ("tags", _) => _ = Arc::make_mut(&mut self.resources).tags.remove(name),
                 (_, Some(Entry::SessionKeys(keys))) => self.session_keys = Some(keys.clone()),
                 (Entry::SESSION_KEYS, _) => self.session_keys = None,
                 _ => {}
@@ -124,7 +165,7 @@ impl Directory {
     fn set_resource(&mut self, name: &str, entry: Option<&Entry>) {
         let (table, is_stream) =
             name.strip_suffix("/stream").map_or((name, false), |it| (it, true));
-        let resources = Arc::make_mut(&mut self.resources);
+        let resources = &mut Arc::make_mut(&mut self.resources).policies;
         let both = resources.entry(table.to_owned()).or_default();
         both[usize::from(is_stream)] = match entry {
             Some(Entry::Resource(it)) => Some(compile(&it.document, Kind::Resource)),
@@ -150,6 +191,7 @@ impl Directory {
             arn,
             user_id: info.id.clone(),
             retry_scope: info.id.clone(),
+            has_own_tokens: self.is_listed,
             retry_ids: info.retry_ids,
             rights: info.rights.clone(),
             policies: grants.policies.iter().map(|name| self.policy(name, None)).collect(),
@@ -199,6 +241,7 @@ impl Directory {
                 Source::Key(id) => format!("{role_id} {id}"),
                 Source::Web { issuer, subject, .. } => format!("{role_id} {issuer} {subject}"),
             },
+            has_own_tokens: self.is_listed,
             retry_ids,
             rights: Rights::default(),
             policies: grants.policies.iter().map(|name| self.policy(name, None)).collect(),

@@ -27,6 +27,19 @@ pub enum Entry {
     Resource(ResourcePolicy),
     /// The keys that seal sessions.
     SessionKeys(SessionKeys),
+    /// The tags of a table.
+    Tags(TableTags),
+}
+
+/// A copy of a table's tags, for `aws:ResourceTag`. It follows the table's settings, and is never archived.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableTags {
+    /// The table's name.
+    pub table: String,
+    /// The table's id. Another table with the same name has other tags.
+    pub id: u64,
+    /// The values, by key.
+    pub tags: BTreeMap<String, String>,
 }
 
 /// What an operator has attached to a key or a role.
@@ -177,6 +190,9 @@ impl Entry {
     /// The name of the entry with the [`SessionKeys`].
     pub const SESSION_KEYS: &str = "sessions";
 
+    /// How the names of [`TableTags`] begin.
+    pub const TAGS: &str = "tags/";
+
     /// The entry's name in the list: its kind, a slash, and a key's id or another entry's name.
     #[must_use]
     pub fn name(&self) -> String {
@@ -187,6 +203,7 @@ impl Entry {
             Entry::Issuer(issuer) => format!("issuer/{}", Issuer::name_of(&issuer.url)),
             Entry::Resource(policy) => policy.resource.entry_name(),
             Entry::SessionKeys(_) => Entry::SESSION_KEYS.to_owned(),
+            Entry::Tags(tags) => format!("{}{}", Entry::TAGS, tags.table),
         }
     }
 

@@ -1,8 +1,9 @@
-//! Explains a decision, for `forebay admin policies explain`.
+//! Explains a decision, for `forebay admin policies explain`, and warns of rights that outweigh a policy.
 
 use forebay_policy::{Action, Facts, Key, Values};
 
-use super::decision::{Authority, Caller, Origin};
+use super::decision::{Authority, Caller, Origin, Principal};
+use super::keys::matches;
 use super::{Right, Rights};
 
 /// A decision, and what each right and statement has contributed.
@@ -20,6 +21,7 @@ pub struct Explanation {
 struct Given<'a> {
     values: Vec<(Key, Vec<&'a str>)>,
     action: Action,
+    table: &'a str,
     authority: &'a Authority,
 }
 
@@ -51,6 +53,9 @@ impl Facts for Given<'_> {
             (_, Key::Select) if reads => Some("ALL_ATTRIBUTES").into(),
             (_, Key::ReturnValues) if names_items && !reads => Some("NONE").into(),
             (_, Key::ReturnConsumedCapacity) if names_items => Some("NONE").into(),
+            (_, Key::ResourceTag(name)) => {
+                self.authority.tags(self.table).flatten().map_or(Values::Absent, |it| it.get(name))
+            }
             _ => self.authority.get(key),
         }
     }
@@ -77,7 +82,46 @@ fn needed(action: Action) -> &'static [Right] {
     }
 }
 
+/// Whether some table may match both patterns. Only the texts before the first star and after the last are compared.
+fn overlap(one: &str, other: &str) -> bool {
+    let ends = |it: &str| Some((it.find('*')?, it.rfind('*')? + 1));
+    match (ends(one), ends(other)) {
+        (None, _) => matches(other, one),
+        (_, None) => matches(one, other),
+        (Some(a), Some(b)) => {
+            one[..a.0].bytes().zip(other[..b.0].bytes()).all(|(a, b)| a == b)
+                && one[a.1..].bytes().rev().zip(other[b.1..].bytes().rev()).all(|(a, b)| a == b)
+        }
+    }
+}
+
 impl Caller<'_> {
+    /// A warning for each right of the key that grants what one of its policies allows only under a condition.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let Principal { rights, policies, .. } = &*self.principal;
+        let mut warnings = Vec::new();
+        for (flag, right, patterns) in [
+            ("read", Right::Read, &rights.read),
+            ("write", Right::Write, &rights.write),
+            ("admin", Right::Admin, &rights.admin),
+        ] {
+            let actions =
+                Vec::from_iter(Action::ALL.iter().copied().filter(|it| needed(*it) == [right]));
+            for (pattern, (name, policy)) in
+                patterns.iter().flat_map(|it| policies.iter().map(move |policy| (it, policy)))
+            {
+                if policy.allows_conditionally(&actions, |table| overlap(table, pattern)) {
+                    warnings.push(format!(
+                        "the conditions of the policy {name} do not confine --{flag} {pattern}, because rights and \
+                         policies add up; give the key only the policy, or add a Deny"
+                    ));
+                }
+            }
+        }
+        warnings
+    }
+
     /// Decides on an action of DynamoDB. `resource` is the last part of an ARN, and `context` has condition keys with
     /// one value each. A key may be repeated.
     ///
@@ -94,7 +138,8 @@ impl Caller<'_> {
         let action = Action::named(name).filter(|it| it.to_string().starts_with("dynamodb:"));
         let action = action.ok_or_else(|| format!("{name} is no action of DynamoDB"))?;
         let authority = self.authority(Origin { address: None, is_https: true, unix_seconds });
-        let mut given = Given { values: Vec::new(), action, authority: &authority };
+        let table = resource.split('/').nth(1).unwrap_or_default();
+        let mut given = Given { values: Vec::new(), action, table, authority: &authority };
         for (key, value) in context {
             let key = Key::parse(key)?;
             match given.values.iter_mut().find(|it| it.0 == key) {
@@ -104,7 +149,6 @@ impl Caller<'_> {
         }
         let (principal, question) =
             (&*self.principal, authority.question(action, resource, &given));
-        let table = resource.split('/').nth(1).unwrap_or_default();
         let has_right = match needed(action) {
             [] => principal.may_list(),
             rights => rights.iter().all(|right| principal.rights.allow(*right, table)),

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{AccessKey, Entry, Grants, Right};
 
 /// The tombstones that a list keeps.
-const TOMBSTONES_MAX: usize = 1024;
+pub const TOMBSTONES_MAX: usize = 1024;
 /// The most changes in one page. Policies count by their length too.
 const PAGE_CHANGES_MAX: usize = 256;
 /// Lists that were confirmed further apart than this are ordered by time, not by revision, because a replaced cluster's
@@ -54,6 +54,7 @@ impl Change {
             Some(Entry::Resource(it)) => it.document.text.len(),
             Some(Entry::Role(it, _)) => it.trust.text.len(),
             Some(Entry::Issuer(it)) => it.keys.len(),
+            Some(Entry::Tags(it)) => it.tags.iter().map(|it| it.0.len() + it.1.len()).sum(),
             _ => 0,
         } / 512
     }

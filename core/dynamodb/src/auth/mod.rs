@@ -34,11 +34,12 @@ mod verifier;
 
 pub use commands::{AccessAnswer, AccessCommand};
 pub use decision::Caller;
-pub(crate) use decision::{Authority, Origin, Reason};
+pub(crate) use decision::{Authority, Origin, Principal, Reason};
 pub use directory::Directory;
+pub(crate) use directory::Tags;
 pub use entries::{
     Document, Entry, Grants, Issuer, KeySource, NamedPolicy, Owner, Resource, ResourcePolicy, Role,
-    SESSION_SECONDS_MAX, SessionKeys,
+    SESSION_SECONDS_MAX, SessionKeys, TableTags,
 };
 pub use explain::Explanation;
 pub use forebay_policy::{ACCOUNT, Kind as PolicyKind, Policy};
@@ -47,7 +48,7 @@ pub use keys::{
     AccessKey, KeyInfo, RetryIds, Right, Rights, Secret, check_key_name, check_name, check_pattern,
     check_tag,
 };
-pub use list::{AccessList, AccessPage, Change, Follower};
+pub use list::{AccessList, AccessPage, Change, Follower, TOMBSTONES_MAX};
 pub use request::{Signer, SigningCache, signed_request};
 pub(crate) use session::{Claims, Source};
 pub use verifier::Verifier;

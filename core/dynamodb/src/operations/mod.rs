@@ -58,7 +58,7 @@ use forebay_core::routing::Separator;
 use forebay_core::table::{IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
-use crate::auth::Right;
+use crate::auth::{Principal, Right};
 use crate::call::{Options, Placement};
 use crate::error::{Error, Exception, Result};
 use crate::json::{Params, check_value_types};
@@ -69,8 +69,10 @@ pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
 pub(crate) use names::{is_internal, name_in_arn};
 use needs::Asked;
-pub(crate) use needs::Asker;
+pub(crate) use needs::{Asker, Objection};
 pub(crate) use stream_barrier::await_stream;
+pub(crate) use table_description::describe_request;
+pub(crate) use tags::described_tags;
 pub(crate) use transaction::cancelled;
 
 /// What an operation knows besides its parameters.
@@ -81,6 +83,8 @@ pub(crate) struct Context {
     /// The region that the request was signed for.
     pub(crate) region: Option<String>,
     pub(crate) host: String,
+    /// None if the router verifies no signatures.
+    pub(crate) principal: Option<Arc<Principal>>,
     /// When the request arrived, in microseconds since 1970.
     pub(crate) now_micros: u64,
     /// The monotonic clock at the latest completion.

@@ -5,6 +5,7 @@
 //! that returns whole items, or items that it does not name, has [`Values::Unbounded`] for them.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use forebay_core::item::{ItemRef, Value, ValueRef};
@@ -20,11 +21,22 @@ use crate::auth::{Authority, Reason, Right};
 use crate::error::{Error, Exception};
 use crate::expression::KeyCondition;
 
-/// The error is the denial, and the name of its table.
-pub(crate) type Asked = Result<(), Box<(Error, String)>>;
+/// The [steps](Facts::spend) of all decisions on one request. A session's client writes its own policy, and must not
+/// hold up the router's thread.
+const STEPS_MAX: usize = 4 << 20;
+
+pub(crate) type Asked = Result<(), Box<Objection>>;
+
+/// Why a request may not run.
+#[derive(Debug)]
+pub(crate) enum Objection {
+    /// The denial, and the name of its table.
+    Denied(Error, String),
+    /// The decision depends on the tags of this table, which the router does not know.
+    UnknownTags(String),
+}
 
 /// Puts an operation's needs to the policies of its caller.
-#[derive(Clone, Copy)]
 pub(crate) struct Asker<'a> {
     pub(crate) authority: &'a Authority,
     pub(crate) context: &'a Context,
@@ -34,6 +46,8 @@ pub(crate) struct Asker<'a> {
     /// Whether the tables were found, and the request fits them. Otherwise the call fails in any case, and the decision
     /// only chooses between that error and a denial.
     pub(crate) is_valid: bool,
+    /// The steps that the decisions have taken so far.
+    pub(crate) steps: Cell<usize>,
 }
 
 /// The partition keys that a request reaches.
@@ -209,11 +223,40 @@ pub(super) fn key_text(value: &Value) -> Option<Cow<'_, str>> {
 }
 
 /// The condition keys of one need.
-struct Asking<'a>(&'a Asker<'a>, &'a Need<'a>);
+struct Asking<'a> {
+    asker: &'a Asker<'a>,
+    need: &'a Need<'a>,
+    /// Whether a policy has asked for a tag that the router does not know.
+    lacks_tags: Cell<bool>,
+}
+
+impl Asking<'_> {
+    fn resource_tag(&self, key: &str) -> Values<'_> {
+        let Asking { asker, need, .. } = self;
+        let record = asker.context.tables.iter().find(|it| it.name == need.table);
+        match asker.authority.tags(need.table) {
+            _ if need.table == "*" => Values::Absent,
+            Some(Some(tags)) if record.is_none_or(|it| it.id.0 == tags.table_id) => tags.get(key),
+            // A backup or a stream can outlast its table, whose tags are then lost.
+            Some(None) if record.is_none() && need.returns_all => Values::Unbounded,
+            Some(None) if record.is_none() => Values::Absent,
+            _ if !asker.is_valid => Values::Pending,
+            _ => {
+                self.lacks_tags.set(true);
+                Values::Unbounded
+            }
+        }
+    }
+}
 
 impl Facts for Asking<'_> {
+    fn spend(&self, steps: usize) -> bool {
+        self.asker.steps.update(|it| it.saturating_add(steps));
+        self.asker.steps.get() <= STEPS_MAX
+    }
+
     fn get(&self, key: &Key) -> Values<'_> {
-        let Asking(asker, need) = self;
+        let Asking { asker, need, .. } = self;
         match (key, &need.keys) {
             (Key::PartitionKey(_) | Key::Attributes | Key::FullTableScan, Keys::Pending) => {
                 Values::Pending
@@ -223,12 +266,6 @@ impl Facts for Asking<'_> {
             (Key::PartitionKey(at), Keys::Parts(values)) => values.get(*at).map(|it| &**it).into(),
             (Key::PartitionKey(_), _) => Values::Absent,
             (Key::Attributes, _) if need.returns_all => Values::Unbounded,
-            // Matching patterns against megabytes of names would hold up the router's thread.
-            (Key::Attributes, _)
-                if need.attributes.iter().map(|it| it.len()).sum::<usize>() > 64 << 10 =>
-            {
-                Values::Unbounded
-            }
             (Key::Attributes, _) => Values::Many(&need.attributes),
             (Key::Select, _) => need.select.into(),
             (Key::ReturnValues, _) => Values::Many(need.return_values),
@@ -239,6 +276,7 @@ impl Facts for Asking<'_> {
             (Key::EnclosingOperation, _) => {
                 Some(asker.name).filter(|it| it.contains("Transact")).into()
             }
+            (Key::ResourceTag(name), _) => self.resource_tag(name),
             (Key::TagKeys, _) => Values::Many(&need.tag_keys),
             (Key::RequestTag(name), _) => {
                 // A table's tags can differ only in case, which a policy cannot tell apart.
@@ -275,8 +313,8 @@ impl<'a> Asker<'a> {
     }
 
     pub(super) fn ask(&self, need: &Need<'_>) -> Asked {
-        let (principal, resource, facts) =
-            (&self.authority.principal, self.resource(need), Asking(self, need));
+        let (principal, resource) = (&self.authority.principal, self.resource(need));
+        let facts = Asking { asker: self, need, lacks_tags: Cell::new(false) };
         let has_right = need.right.map_or_else(
             || principal.may_list(),
             |(right, table)| principal.rights.allow(right, table),
@@ -284,13 +322,25 @@ impl<'a> Asker<'a> {
         let decision = self
             .authority
             .decide(&self.authority.question(need.action, &resource, &facts), has_right);
+        if self.steps.get() > STEPS_MAX {
+            let message =
+                "The request names too many attributes for the conditions in the caller's policies";
+            let error = Error::new(Exception::AccessDenied, message);
+            return Err(Box::new(Objection::Denied(error, need.table.to_owned())));
+        }
+        if facts.lacks_tags.get() {
+            return Err(Box::new(Objection::UnknownTags(need.table.to_owned())));
+        }
         decision.map_err(|reason| self.denial(need, reason))
     }
 
-    fn denial(&self, need: &Need<'_>, reason: Reason) -> Box<(Error, String)> {
+    fn denial(&self, need: &Need<'_>, reason: Reason) -> Box<Objection> {
         let arn = self.context.table_arn(&self.resource(need)["table/".len()..]);
         let message = reason.message(&self.authority.principal.caller_arn, need.action, &arn);
-        Box::new((Error::new(Exception::AccessDenied, message), need.table.to_owned()))
+        Box::new(Objection::Denied(
+            Error::new(Exception::AccessDenied, message),
+            need.table.to_owned(),
+        ))
     }
 
     /// Asks for the operation's own action on each table for which it needs a right. `adjust` completes each need.

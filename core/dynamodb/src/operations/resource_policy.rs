@@ -5,7 +5,7 @@ use forebay_policy::{Action, Effect, Policy};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::needs::{Asked, Asker, Need};
+use super::needs::{Asked, Asker, Need, Objection};
 use super::tags::finish_with_resource;
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::{AccessAnswer, AccessCommand, Resource, Right};
@@ -136,7 +136,10 @@ impl PolicyCall {
         }
         let message = "The new resource policy will not allow you to update the resource policy in the future. Set \
                        ConfirmRemoveSelfResourceAccess to store it anyway";
-        Err(Box::new((Error::new(Exception::AccessDenied, message), need.table.to_owned())))
+        Err(Box::new(Objection::Denied(
+            Error::new(Exception::AccessDenied, message),
+            need.table.to_owned(),
+        )))
     }
 }
 

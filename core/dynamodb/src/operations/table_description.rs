@@ -41,7 +41,7 @@ pub(super) struct Totals {
 }
 
 /// Asks for a [`Table`].
-pub(super) fn describe_request(name: &str) -> Next {
+pub(crate) fn describe_request(name: &str) -> Next {
     Next::send(NativeRequest::new(&DescribeSettingsRequest { name }))
 }
 

@@ -9,8 +9,10 @@ use super::needs::Need;
 use super::table::Describe;
 use super::table_description::Table;
 use super::update_table::{Change, modify};
-use crate::error::{Error, Result};
+use crate::auth;
+use crate::error::{Error, Exception, Result};
 use crate::json::{Params, parse};
+use crate::native::NativeReply;
 
 const TAGS_MAX: usize = 50;
 
@@ -35,6 +37,15 @@ pub(super) fn add_tags(settings: &mut TableSettings, tags: &Tags) -> Result<()> 
     match settings.tags.len() > TAGS_MAX {
         true => Err(Error::invalid_parameter(format_args!("A table has at most {TAGS_MAX} tags"))),
         false => Ok(()),
+    }
+}
+
+/// The tags in a table's description. None if the table does not exist.
+pub(crate) fn described_tags(reply: &NativeReply, name: &str) -> Result<Option<auth::Tags>> {
+    match Table::from_reply(reply, name) {
+        Ok(table) => Ok(Some(auth::Tags::new(table.record.id.0, &table.settings.tags))),
+        Err(error) if error.exception == Exception::ResourceNotFound => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

@@ -9,8 +9,8 @@ use forebay_policy::{Action, Effect, Facts, Key, Kind, Policy, Question, Values,
 use super::web_identity::Identity;
 use super::wire::{Fault, Form, element};
 use crate::auth::{
-    Authority, Claims, Directory, Document, Issuer, Origin, Reason, Role, SESSION_SECONDS_MAX,
-    Source, check_tag,
+    Authority, Claims, Directory, Document, Grants, Issuer, Origin, Reason, Role,
+    SESSION_SECONDS_MAX, Source, check_tag,
 };
 
 /// AWS's limits.
@@ -105,15 +105,11 @@ impl Wanted {
 /// The condition keys of a request for a session.
 struct Request<'a> {
     wanted: &'a Wanted,
+    /// The role's policies and tags, if it exists.
+    grants: Option<&'a Grants>,
     tag_keys: Vec<&'a str>,
     source: &'a Source,
     sender: &'a dyn Facts,
-}
-
-impl<'a> Request<'a> {
-    fn new(wanted: &'a Wanted, source: &'a Source, sender: &'a dyn Facts) -> Request<'a> {
-        Request { wanted, tag_keys: wanted.tags.iter().map(|it| &*it.0).collect(), source, sender }
-    }
 }
 
 impl Facts for Request<'_> {
@@ -129,12 +125,32 @@ impl Facts for Request<'_> {
                 .find(|it| it.0.to_lowercase() == *name)
                 .map(|it| &*it.1)
                 .into(),
+            Key::ResourceTag(name) => {
+                let mut tags = self.grants.iter().flat_map(|it| &it.tags);
+                tags.find(|it| it.0.to_lowercase() == *name).map(|it| it.1.as_str()).into()
+            }
             _ => self.source.claim(key).map_or_else(|| self.sender.get(key), |it| Some(it).into()),
         }
     }
 }
 
 impl Issuing<'_> {
+    fn request<'a>(
+        &'a self,
+        wanted: &'a Wanted,
+        source: &'a Source,
+        sender: &'a dyn Facts,
+    ) -> Request<'a> {
+        let grants = self.directory.roles.get(&wanted.role).map(|it| &it.1);
+        Request {
+            wanted,
+            grants,
+            tag_keys: wanted.tags.iter().map(|it| &*it.0).collect(),
+            source,
+            sender,
+        }
+    }
+
     /// The role and its trust policy. A role that does not exist trusts nobody, so that callers cannot list roles.
     fn role(&self, name: &str) -> (Cow<'_, Role>, Cow<'_, Policy>) {
         match self.directory.roles.get(name) {
@@ -161,7 +177,7 @@ impl Issuing<'_> {
         let source =
             parent.map_or_else(|| Source::Key(principal.id.clone()), |it| it.source.clone());
         let (facts, resource) =
-            (Request::new(&wanted, &source, signer), format!("role/{}", role.name));
+            (self.request(&wanted, &source, signer), format!("role/{}", role.name));
         for action in wanted.actions(Action::AssumeRole).filter(|_| !self.is_dev) {
             let question = signer.question(action, &resource, &facts);
             let decision = match trust.effect(&question) {
@@ -198,7 +214,7 @@ impl Issuing<'_> {
                 audience: audience.to_owned(),
             };
             let (who, facts) =
-                (Who::WebIdentity(&issuer), &Request::new(&wanted, &source, &self.origin));
+                (Who::WebIdentity(&issuer), &self.request(&wanted, &source, &self.origin));
             let effect =
                 |action| trust.effect(&Question { who, action, resource: &resource, facts });
             let effects =

@@ -99,10 +99,14 @@ fn an_older_server_gets_no_key_that_a_policy_could_deny() {
         (on_things(statement("Allow")), "things", Grants::default(), true),
         (on_things(statement("Deny")), "th*", Grants::default(), false),
         (on_things(statement("Deny")), "others", Grants::default(), true),
+        (policy(statement("Allow")), "", attached(), false),
     ] {
         let mut list = AccessList::default();
         list.apply(change(1, entry));
-        list.apply(change(2, Entry::Key(app(&[tables]), grants)));
+        list.apply(change(
+            2,
+            Entry::Key(app(&Vec::from_iter(tables.split_terminator(','))), grants),
+        ));
         assert_eq!(list.undeniable_keys().len(), usize::from(is_sent), "{list:?}");
     }
 }

@@ -8,6 +8,7 @@ mod indexed_writes;
 mod indexes;
 mod partiql;
 mod policies;
+mod policy_tags;
 mod replies;
 mod sessions;
 mod streams;

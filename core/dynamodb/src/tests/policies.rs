@@ -1,14 +1,15 @@
 //! What each operation asks of policies.
 
+use forebay_core::message::{AdminReply, Kind};
 use forebay_core::table::{Index, Projected};
 
 use super::*;
 use crate::auth::{
-    AccessKey, Change, Directory, Document, Entry, Grants, NamedPolicy, Owner, Resource,
-    ResourcePolicy, Rights,
+    AccessAnswer, AccessKey, Change, Directory, Document, Entry, Grants, NamedPolicy, Owner,
+    Resource, ResourcePolicy, Rights,
 };
 
-const THINGS: &str = "arn:aws:dynamodb:us-west-2:123456789012:table/things";
+pub(super) const THINGS: &str = "arn:aws:dynamodb:us-west-2:123456789012:table/things";
 
 pub(super) fn document(statements: Value) -> Document {
     let text = json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
@@ -48,19 +49,19 @@ pub(super) fn on_things(statements: Value) -> Entry {
     })
 }
 
-fn directory(entries: impl IntoIterator<Item = Entry>) -> Directory {
+pub(super) fn directory(entries: impl IntoIterator<Item = Entry>) -> Directory {
     let mut directory = Directory::default();
     directory.apply(Vec::from_iter(entries.into_iter().map(|it| change(0, it))).iter());
     directory
 }
 
-fn allowing(condition: Value) -> Directory {
+pub(super) fn allowing(condition: Value) -> Directory {
     let resources = [THINGS.to_owned(), format!("{THINGS}/*")];
     let statement = json!({ "Effect": "Allow", "Action": "dynamodb:*", "Resource": resources, "Condition": condition });
     directory([policy(statement), Entry::Key(app(&[]), attached())])
 }
 
-fn begin(
+pub(super) fn begin(
     directory: &Directory,
     operation: &str,
     body: &Value,
@@ -82,7 +83,7 @@ fn begin(
 
 /// The denial's message. None if the call sends its requests.
 #[track_caller]
-fn denial(directory: &Directory, operation: &str, body: &Value) -> Option<String> {
+pub(super) fn denial(directory: &Directory, operation: &str, body: &Value) -> Option<String> {
     let script = begin(directory, operation, body, Some(table(1)));
     matches!(script.step, Step::Respond(_)).then(|| {
         let (_, name, message) = script.error();
@@ -421,4 +422,96 @@ fn a_resource_policy_needs_all_rights_and_must_not_lock_its_author_out() {
         ),
         None
     );
+}
+
+#[test]
+fn a_new_table_is_created_a_second_after_its_policy_is_stored() {
+    let policy =
+        document(json!({ "Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*" }))
+            .text;
+    let create = json!({
+        "TableName": "things", "BillingMode": "PAY_PER_REQUEST", "ResourcePolicy": policy,
+        "KeySchema": [{ "AttributeName": "k", "KeyType": "HASH" }],
+        "AttributeDefinitions": [{ "AttributeName": "k", "AttributeType": "S" }],
+    });
+    let after = |answer: AccessAnswer| {
+        let mut script = Script::new("CreateTable", &create);
+        assert_eq!(script.sent().kind, Kind::Admin);
+        let answer = json!({ "access": answer }).to_string();
+        script.reply(0, reply(&AdminReply { answer: answer.as_bytes() }));
+        script
+    };
+    assert_eq!(after(AccessAnswer::TableExists).error().1, "ResourceInUseException");
+    let mut script = after(AccessAnswer::ResourcePolicy(Some((policy.clone(), 1))));
+    assert!(
+        matches!(&script.step, Step::Submit(it) if matches!(it[..], [Task::Sleep(1_000_000_000)]))
+    );
+    assert_eq!(script.complete(0, Completion::Slept).sent().kind, Kind::ConfigureTable);
+}
+
+#[test]
+fn a_key_without_rights_lists_tables_only_with_an_allow() {
+    let listing = json!({ "Effect": "Allow", "Action": "dynamodb:ListTables", "Resource": "*" });
+    let plain = |tables| directory([Entry::Key(app(tables), Grants::default())]);
+    for (directory, lists_tables, lists_streams) in [
+        (plain(&["others"]), true, true),
+        (plain(&[]), false, false),
+        (allowing(json!({})), false, false),
+        (directory([policy(listing), Entry::Key(app(&[]), attached())]), true, false),
+    ] {
+        let allows = |operation| denial(&directory, operation, &json!({})).is_none();
+        assert_eq!(allows("ListTables"), lists_tables);
+        assert_eq!(allows("DynamoDBStreams_20120810.ListStreams"), lists_streams);
+    }
+}
+
+#[test]
+fn the_work_of_matching_is_bounded_for_a_whole_request() {
+    let put = |sort, bytes| {
+        let item = merged(key(sort), &json!({ "a".repeat(bytes): { "N": "1" } }));
+        json!({ "Put": { "TableName": "things", "Item": item } })
+    };
+    let mut patterns = vec!["*b"; 200];
+    patterns.push("*");
+    let costly =
+        allowing(json!({ "ForAllValues:StringLike": { "dynamodb:Attributes": patterns } }));
+    for (directory, members, bytes, is_allowed) in [
+        (&costly, 1, 1000, true),
+        (&costly, 100, 1000, false),
+        (&costly, 1, 60_000, false),
+        (
+            &allowing(json!({ "StringLike": { "dynamodb:Attributes": ["?k", "a*"] } })),
+            50,
+            60_000,
+            true,
+        ),
+    ] {
+        let body =
+            json!({ "TransactItems": Vec::from_iter((0..members).map(|it| put(it, bytes))) });
+        let found = denial(directory, "TransactWriteItems", &body);
+        assert_eq!(
+            found.map(|it| it.contains("too many attributes")),
+            (!is_allowed).then_some(true)
+        );
+    }
+}
+
+#[test]
+fn a_right_that_outweighs_a_policys_condition_gets_a_warning() {
+    for (right, table, action, condition, warns) in [
+        ("things", "things", "GetItem", own_keys(), true),
+        ("th*", "things/index/*", "Query", own_keys(), true),
+        ("things", "*", "*", own_keys(), true),
+        ("t*s", "th${aws:username}", "Get*", own_keys(), true),
+        ("others", "things", "GetItem", own_keys(), false),
+        ("o*", "th*", "GetItem", own_keys(), false),
+        ("things", "things", "PutItem", own_keys(), false),
+        ("things", "things", "GetItem", json!({}), false),
+    ] {
+        let (action, resource) = (format!("dynamodb:{action}"), THINGS.replace("things", table));
+        let statement = json!({ "Effect": "Allow", "Action": action, "Resource": resource, "Condition": condition });
+        let directory = directory([policy(statement), Entry::Key(app(&[right]), attached())]);
+        let warnings = directory.key("app").unwrap().warnings();
+        assert_eq!(warnings.len(), usize::from(warns), "{right}, {table}: {warnings:?}");
+    }
 }

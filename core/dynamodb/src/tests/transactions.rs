@@ -10,7 +10,7 @@ use forebay_core::transaction::{CONFLICT, HOME_TABLE};
 
 use super::*;
 use crate::Placement;
-use crate::auth::{KeyInfo, Rights};
+use crate::auth::{Caller, Entry, Grants, KeyInfo, Rights};
 
 const WRITE: &str = "TransactWriteItems";
 
@@ -392,4 +392,19 @@ fn a_transaction_reaches_a_home_table_that_is_being_replaced() {
         script.reply(0, reply(&dropped)).reply(1, done()).reply(0, done()).response().0,
         503
     );
+}
+
+#[test]
+fn a_token_is_claimed_for_its_principal_only_once_the_access_list_proves_version_17() {
+    let mut key = policies::app(&[]);
+    key.info.rights.write.push("*".to_owned());
+    let listed = policies::directory([Entry::Key(key.clone(), Grants::default())]);
+    let body = merged(items(&[put(1)]), &json!({ "ClientRequestToken": "a" })).to_string();
+    let claim = |caller: Caller<'_>| {
+        let call =
+            Call::signed(Request::unsigned(WRITE, body.as_bytes()), Options::default(), caller);
+        Script::of_call(call).locate(&[1]).sent_step().step
+    };
+    assert!(matches!(claim((&key.info).into()), Native::Claim { .. }));
+    assert!(matches!(claim(listed.key("app").unwrap()), Native::ClaimAs { .. }));
 }

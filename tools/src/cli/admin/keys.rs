@@ -140,10 +140,11 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
                 grants if grants == Grants::default() => {
                     change(&cluster, KeyCommand::Create(Box::new(key.clone())))?
                 }
-                grants => policies::change(
-                    &policies::connect(connection)?,
-                    [AccessCommand::CreateKey(key.clone(), grants)],
-                )?,
+                grants => {
+                    let cluster = policies::connect(connection)?;
+                    policies::change(&cluster, [AccessCommand::CreateKey(key.clone(), grants)])?;
+                    policies::warn_of_rights(&cluster, &key.info);
+                }
             }
             if *import {
                 console::note(&format!("imported the key {name} ({})", key.info.id));

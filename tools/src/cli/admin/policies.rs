@@ -6,8 +6,8 @@ use std::sync::Arc;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{
-    AccessAnswer, AccessCommand, AccessList, Caller, Directory, Entry, Follower, Grants,
-    PolicyKind, Resource, check_name, check_tag,
+    AccessAnswer, AccessCommand, AccessList, Caller, Directory, Entry, Follower, Grants, KeyInfo,
+    PolicyKind, Resource, Rights, check_name, check_tag,
 };
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::availability::unix_seconds;
@@ -169,6 +169,19 @@ pub(super) fn read_list(cluster: &Cluster) -> Result<AccessList, Failure> {
     }
 }
 
+/// Warns of a key's rights that its policies only seem to confine. This cannot fail, because the key's change is
+/// stored already, and a new key's secret must still be printed.
+pub(super) fn warn_of_rights(cluster: &Cluster, key: &KeyInfo) {
+    let Some(Ok(list)) = (key.rights != Rights::default()).then(|| read_list(cluster)) else {
+        return;
+    };
+    let mut directory = Directory::default();
+    directory.apply(Vec::from_iter(list.changes()).into_iter());
+    for warning in directory.key(&key.id).iter().flat_map(Caller::warnings) {
+        console::note(&format!("warning: {warning}"));
+    }
+}
+
 /// The entry with this name. `command` lists the entries of its kind.
 pub(super) fn find<'l>(
     list: &'l AccessList,
@@ -253,9 +266,9 @@ fn attach(
     is_added: bool,
 ) -> Result<(), Failure> {
     find(&read_list(cluster)?, &format!("policy/{name}"), "policies")?;
-    let (to, holder) = match (key, role.as_deref().unwrap_or_default()) {
-        (Some(key), _) => super::keys::find(cluster, key)
-            .map(|it| (format!("key/{}", it.id), format!("key {}", it.name)))?,
+    let key = key.as_ref().map(|it| super::keys::find(cluster, it)).transpose()?;
+    let (to, holder) = match (&key, role.as_deref().unwrap_or_default()) {
+        (Some(key), _) => (format!("key/{}", key.id), format!("key {}", key.name)),
         (None, role) => (format!("role/{role}"), format!("role {role}")),
     };
     let named = |is_meant: bool| Vec::from_iter(is_meant.then(|| name.clone()));
@@ -268,6 +281,7 @@ fn attach(
         "the {holder} {} the policy {name}\n",
         if is_added { "has" } else { "does not have" }
     ));
+    key.iter().filter(|_| is_added).for_each(|it| warn_of_rights(cluster, it));
     Ok(())
 }
 

@@ -1,7 +1,9 @@
 //! The part of `restore --all` that brings back the access keys, the policies and the rights of certificates.
 
 use forebay_archive::{Archive, ClusterId};
-use forebay_dynamodb::auth::{AccessCommand, AccessKey, Change, Entry, Grants, Resource, Rights};
+use forebay_dynamodb::auth::{
+    AccessCommand, AccessKey, Change, Entry, Grants, Resource, Rights, TOMBSTONES_MAX,
+};
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::rights::{Limit, Policy, RightsCommand};
 use forebay_net::tls::Role;
@@ -21,6 +23,8 @@ pub(super) struct Archived {
     entries: Vec<Entry>,
     /// The names of deleted entries.
     deleted: Vec<String>,
+    /// The Unix time in milliseconds before which the list may have forgotten deletions.
+    forgotten_millis: u64,
 }
 
 impl Archived {
@@ -36,9 +40,11 @@ impl Archived {
                 keys.map(|all| all.into_iter().map(|key| (key, Grants::default())).collect());
             return Ok(keys.map(|keys| Archived { keys, ..archived }));
         };
-        archived
-            .deleted
-            .extend(changes.iter().filter(|it| it.entry.is_none()).map(|it| it.name.clone()));
+        let tombstones = Vec::from_iter(changes.iter().filter(|it| it.entry.is_none()));
+        if tombstones.len() >= TOMBSTONES_MAX {
+            archived.forgotten_millis = tombstones.iter().map(|it| it.revision).min().unwrap_or(0);
+        }
+        archived.deleted.extend(tombstones.iter().map(|it| it.name.clone()));
         for entry in changes.into_iter().filter_map(|it| it.entry) {
             match std::sync::Arc::unwrap_or_clone(entry) {
                 Entry::Key(key, grants) => archived.keys.push((key, grants)),
@@ -49,10 +55,11 @@ impl Archived {
         Ok(Some(archived))
     }
 
-    /// Whether the table or its streams had a resource policy that the archive no longer has.
-    pub(super) fn has_lost_policy(&self, table: &str) -> bool {
+    /// Whether the table or its streams may have had a resource policy at this time that the archive no longer has.
+    pub(super) fn has_lost_policy(&self, table: &str, time_micros: u64) -> bool {
         let name = |is_stream| Resource { table: table.to_owned(), is_stream }.entry_name();
         [false, true].map(name).iter().any(|it| self.deleted.contains(it))
+            || time_micros / 1000 < self.forgotten_millis
     }
 
     /// Restores the policies and issuers, and the resource policies of these tables. No table or key may exist before
@@ -77,8 +84,21 @@ impl Archived {
             submit(target, AdminCommand::Access(Box::new(offer_session_key())), "the roles")
                 .await?;
         }
-        restore(self.keys, target).await
+        let may_rename = !self.entries.iter().any(reads_key_names);
+        restore(self.keys, may_rename, target).await
     }
+}
+
+/// Whether the entry has a policy that may treat a key differently under another name.
+fn reads_key_names(entry: &Entry) -> bool {
+    let document = match entry {
+        Entry::Policy(it) => &it.document,
+        Entry::Resource(it) => &it.document,
+        Entry::Role(it, _) => &it.trust,
+        _ => return false,
+    };
+    let text = document.text.to_lowercase();
+    text.contains("aws:username") || text.contains("aws:principalarn")
 }
 
 async fn restore_entries(
@@ -114,7 +134,11 @@ async fn submit(target: &SystemClient, command: AdminCommand, what: &str) -> Res
 }
 
 /// Creates the keys whose ids the target lacks.
-async fn restore(mut keys: Vec<(AccessKey, Grants)>, target: &SystemClient) -> Result<(), Failure> {
+async fn restore(
+    mut keys: Vec<(AccessKey, Grants)>,
+    may_rename: bool,
+    target: &SystemClient,
+) -> Result<(), Failure> {
     let AdminAnswer::KeyInfos(existing) =
         ask_leader(target, &AdminCommand::Keys(KeyCommand::List)).await?
     else {
@@ -127,6 +151,15 @@ async fn restore(mut keys: Vec<(AccessKey, Grants)>, target: &SystemClient) -> R
     for (mut key, grants) in keys {
         // The installation gives every cluster keys of the same names.
         if existing.iter().any(|it| it.name == key.info.name) {
+            // **Rule (fail closed).** The renamed key could escape a Deny.
+            if !may_rename {
+                let message = format!(
+                    "this cluster has another access key named {0}, and the policies depend on the names of keys; run \
+                     `forebay admin keys revoke {0}`, and repeat the command to resume",
+                    key.info.name
+                );
+                return Err(Failure::new(Exit::Usage, message));
+            }
             key.info.name = format!("{:.43}-{}", key.info.name, key.info.id);
         }
         let name = key.info.name.clone();

@@ -58,11 +58,12 @@ pub(super) async fn run(
         Failure::new(exit, format!("{message}; to restore only the tables, add --skip-keys"))
     })?;
     // **Rule (fail closed).** A policy ends with its table, and the restored keys would get past its Deny.
-    let has_lost_policy = |name: &&String| keys.as_ref().is_some_and(|it| it.has_lost_policy(name));
+    let has_lost_policy =
+        |name: &&String| keys.as_ref().is_some_and(|it| it.has_lost_policy(name, plan.time_micros));
     if let Some(name) = plan.deleted_later.iter().find(has_lost_policy) {
         let message = format!(
-            "table {name} was deleted after that time, together with its resource policy; leave it out with --skip \
-             {name}, then restore it alone and put its policy back"
+            "table {name} was deleted after that time, and the archive lacks the resource policy that it may have had; \
+             leave it out with --skip {name}, then restore it alone and put its policy back"
         );
         return Err(Failure::new(Exit::Usage, message));
     }

@@ -148,8 +148,13 @@ impl Operation for Transaction {
             random,
             timeout_micros: TIMEOUT_MICROS,
         };
-        let (coordinator, next) =
-            Coordinator::claiming(request, &self.table_names[0]).map_err(invalid)?;
+        let principal = context.principal.as_ref().filter(|it| it.has_own_tokens);
+        let (coordinator, next) = Coordinator::claiming_as(
+            principal.map(|it| &*it.retry_scope),
+            request,
+            &self.table_names[0],
+        )
+        .map_err(invalid)?;
         self.machine = Some(Machine::Write(Box::new(coordinator), context.monotonic));
         self.follow(context, next, Transaction::written)
     }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use forebay_core::ids::TableId;
 use forebay_core::keyring::{KeyId, to_hex};
 use forebay_core::time::Nanos;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{
     AccessAnswer, AccessCommand, AccessKey, AccessList, AccessPage, Change, Document, Entry,
     Grants, Issuer, IssuerKeys, NamedPolicy, Owner, Policy, PolicyKind, Resource, ResourcePolicy,
-    Role, SESSION_SECONDS_MAX, Secret, SessionKeys, check_name, check_tag,
+    Role, SESSION_SECONDS_MAX, Secret, SessionKeys, TableTags, check_name, check_tag,
 };
 
 use super::encryption::NodeEncryption;
@@ -20,7 +21,7 @@ use super::keys::AccessKeys;
 use crate::cluster::items::{Known, access_item, access_key};
 use crate::cluster::{Catalog, Context, Credentials, Rejected, SystemState, Write};
 
-/// The most entries. Every router thread holds all of them.
+/// The most entries, besides the tags of tables. Every router thread holds all of them.
 const ENTRIES_MAX: usize = 50_000;
 /// The most policies and tags of one key or role. They bound the work of a decision.
 const POLICIES_MAX: usize = 20;
@@ -30,6 +31,10 @@ const URL_BYTES_MAX: usize = 255;
 const ROTATION_SECONDS: u64 = 2 * SESSION_SECONDS_MAX;
 /// How long the policy of a CreateTable waits for its table.
 const CREATION_MILLIS: u64 = 60_000;
+/// How long a CreateTable's policy keeps another CreateTable from replacing it.
+const RESERVED_MILLIS: u64 = 10_000;
+/// The most tables whose tags one call of [`settle`] copies.
+const TAGGED_AT_ONCE: usize = 256;
 /// How long a restored policy waits for its table.
 const RESTORE_MILLIS: u64 = 7 * 86_400_000;
 const SESSION_SECONDS_DEFAULT: u64 = 3600;
@@ -123,6 +128,47 @@ impl Credentials {
         Ok(())
     }
 
+    fn is_full(&self) -> bool {
+        let count = self.access.entry_count();
+        count >= ENTRIES_MAX && count - self.access.entries(Entry::TAGS).count() >= ENTRIES_MAX
+    }
+
+    /// The changes that make the access list's tags those of the catalog. A cluster without policies and roles needs
+    /// none. Both lists are walked once, by name, because every poll for keys runs this.
+    fn changed_tags(&self, catalog: &Catalog) -> Vec<(String, Option<Entry>)> {
+        let is_needed = ["policy/", "role/", "table/"]
+            .iter()
+            .any(|it| self.access.entries(it).next().is_some());
+        let tables = catalog.names().iter().take_while(|_| is_needed).filter_map(|(name, id)| {
+            let settings = catalog.settings(*id)?;
+            let is_hidden =
+                name == HOME_TABLE || settings.derived.is_some() || catalog.is_retired(*id);
+            (!is_hidden).then_some((name, id.0, &settings.tags))
+        });
+        let listed = self.access.entries(Entry::TAGS);
+        let mut listed = listed
+            .filter_map(|it| if let Entry::Tags(it) = it { Some(it) } else { None })
+            .peekable();
+        let deletion = |it: &TableTags| (format!("{}{}", Entry::TAGS, it.table), None);
+        let mut changes = Vec::new();
+        for (name, id, tags) in tables {
+            changes
+                .extend(std::iter::from_fn(|| listed.next_if(|it| it.table < *name)).map(deletion));
+            if listed
+                .next_if(|it| it.table == *name)
+                .is_none_or(|it| it.id != id || it.tags != *tags)
+            {
+                let entry = Entry::Tags(TableTags { table: name.clone(), id, tags: tags.clone() });
+                changes.push((entry.name(), Some(entry)));
+            }
+            if changes.len() >= TAGGED_AT_ONCE {
+                return changes;
+            }
+        }
+        changes.extend(listed.take(TAGGED_AT_ONCE).map(deletion));
+        changes
+    }
+
     /// Stores an entry, or a tombstone in its place, unless that changes nothing.
     pub(super) fn set_entry(
         &mut self,
@@ -133,7 +179,7 @@ impl Credentials {
     ) -> Result<(), String> {
         match self.access.get(&name) {
             stored if stored == entry.as_ref() => return Ok(()),
-            None if self.access.entry_count() >= ENTRIES_MAX => {
+            None if !name.starts_with(Entry::TAGS) && self.is_full() => {
                 return Err(format!(
                     "a cluster has at most {ENTRIES_MAX} keys, roles and policies; delete some first"
                 ));
@@ -351,7 +397,7 @@ impl Credentials {
     ) -> Result<Option<Entry>, String> {
         let name = entry.name();
         let is_equal = match (&entry, self.access.get(&name)) {
-            (Entry::Key(..) | Entry::SessionKeys(_), _) => {
+            (Entry::Key(..) | Entry::SessionKeys(_) | Entry::Tags(_), _) => {
                 return Err(format!("{name} cannot be restored"));
             }
             (_, None) => {
@@ -413,8 +459,8 @@ fn table_id(catalog: &Catalog, resource: &Resource) -> Option<u64> {
     catalog.named(&resource.table).map(|it| it.id.0)
 }
 
-/// Moves the keys of earlier cluster versions, and lets resource policies follow their tables: a policy binds to the
-/// table that it has awaited, and ends with its table.
+/// Moves the keys of earlier cluster versions, and lets tags and resource policies follow their tables: a policy binds
+/// to the table that it has awaited, and ends with its table.
 pub fn settle(state: &mut SystemState, now: Nanos) {
     let SystemState { credentials, context, catalog, .. } = state;
     // A leader that cannot wrap a secret leaves the move to one that can.
@@ -436,10 +482,10 @@ pub fn settle(state: &mut SystemState, now: Nanos) {
             owner.map(|owner| Entry::Resource(ResourcePolicy { owner, ..policy.clone() })),
         ))
     });
-    for (name, entry) in Vec::from_iter(changed) {
+    for (name, entry) in Vec::from_iter(changed.chain(credentials.changed_tags(catalog))) {
         credentials
             .set_entry(context, name, entry, now)
-            .expect("the entry has fitted before, and has no secret");
+            .expect("the entry fits as the table or policy does, and has no secret");
     }
 }
 
@@ -524,6 +570,14 @@ pub fn run(
             };
             let document = credentials.document(text, PolicyKind::Resource, None)?;
             let stored = credentials.resource_policy(&resource);
+            // A concurrent CreateTable has stored its policy, and its table must not get this one.
+            let is_reserved = |it: &ResourcePolicy| {
+                matches!(it.owner, Owner::Awaited(_))
+                    && context.unix_millis(now) < it.revision_id + RESERVED_MILLIS
+            };
+            if is_new && stored.is_some_and(|it| it.document != document && is_reserved(it)) {
+                return respond(AccessAnswer::TableExists);
+            }
             // An awaiting policy of an earlier attempt may be about to expire.
             let lasts = |it: Owner| !matches!(it, Owner::Awaited(until) if until < context.unix_millis(now) + CREATION_MILLIS / 2);
             if !stored.is_some_and(|it| it.document == document && lasts(it.owner)) {

@@ -55,7 +55,7 @@ fn keys_move_to_their_own_items_even_if_the_leader_changes_midway() {
     world.access(put()).unwrap();
     assert!(world.state.credentials.has_access_list(&world.state.context));
     assert_eq!(world.state.credentials.keys(), [&key("0", 0), &key("1", 1), &key("2", 2)]);
-    (3..3000).for_each(|it| world.create_key(key(&it.to_string(), it), world.now).unwrap());
+    (3..10_000).for_each(|it| world.create_key(key(&it.to_string(), it), world.now).unwrap());
 }
 
 #[test]
@@ -133,6 +133,15 @@ fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it()
     for it in ["made", "never"] {
         world.access(put(it, true)).unwrap();
     }
+    let mut rival = put("made", true);
+    if let AccessCommand::PutResourcePolicy { text, .. } = &mut rival {
+        *text = text.replace("Deny", "Allow");
+    }
+    assert_eq!(
+        world.access(rival),
+        Ok(Some(AccessAnswer::TableExists)),
+        "a concurrent CreateTable"
+    );
     let id = world.create("made", 1);
     (0..20).for_each(|_| world.turn());
     assert_eq!(guarded(&mut world), ["table/made", "table/never"]);
@@ -142,4 +151,32 @@ fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it()
     namesake.record.id = TableId(id.0 + 1);
     world.state.catalog.insert(namesake);
     assert!(guarded(&mut world).is_empty());
+}
+
+#[test]
+fn the_list_has_the_tags_of_all_tables_while_a_policy_exists() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    let listed = |world: &mut World| {
+        access::settle(&mut world.state, world.now);
+        world.turn();
+        access::settle(&mut world.state, world.now);
+        assert!(!world.state.context.has_writes());
+        Vec::from_iter(world.state.credentials.access().entries(Entry::TAGS).map(|it| match it {
+            Entry::Tags(it) => (it.id, it.tags.len()),
+            other => panic!("{other:?}"),
+        }))
+    };
+    let [a, b, c] = ["aaa", "bbb", "ccc"].map(|it| world.create(it, 1));
+    world.settle();
+    assert_eq!(listed(&mut world), []);
+    world.access(AccessCommand::PutPolicy { name: "p".to_owned(), text: DENY.to_owned() }).unwrap();
+    assert_eq!(listed(&mut world), [(a.0, 0), (b.0, 0), (c.0, 0)]);
+    world.state.catalog.get_mut(b).unwrap().settings.tags.insert("k".to_owned(), "v".to_owned());
+    world.state.catalog.retire(a);
+    let mut namesake = world.state.catalog.remove(c).unwrap();
+    namesake.record.id = TableId(c.0 + 1);
+    world.state.catalog.insert(namesake);
+    assert_eq!(listed(&mut world), [(b.0, 1), (c.0 + 1, 0)]);
+    access::run(&mut world.state, AccessCommand::Delete("policy/p".to_owned()), world.now).unwrap();
+    assert_eq!(listed(&mut world), []);
 }

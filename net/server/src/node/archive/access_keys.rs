@@ -63,13 +63,17 @@ pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
     }
 }
 
-/// The policies come first, so that no key is archived without them. The keys that seal sessions are never archived.
+/// The policies come first, so that no key is archived without them. The keys that seal sessions are never archived,
+/// and tags are archived with their tables. All tombstones are, because their number shows whether any were dropped.
 async fn put_list(
     archive: &Archive,
     id: ClusterId,
     list: &AccessList,
 ) -> Result<(), forebay_archive::Error> {
-    let changes = Vec::from_iter(list.changes().filter(|it| it.name != Entry::SESSION_KEYS));
+    let changes = list.changes().filter(|it| {
+        it.name != Entry::SESSION_KEYS && !matches!(it.entry.as_deref(), Some(Entry::Tags(_)))
+    });
+    let changes = Vec::from_iter(changes);
     archive.folder(id).put_access_list(list.revision(), &changes).await?;
     archive.folder(id).put_access_keys(list.revision(), &list.undeniable_keys()).await
 }
