@@ -106,7 +106,7 @@ impl ClusterVersion {
     pub const LEADERSHIP: ClusterVersion = ClusterVersion(17);
     /// The system group stores policies, roles and issuers, and each access key in an item of its own.
     pub const POLICIES: ClusterVersion = ClusterVersion(17);
-    /// Each principal has its own claims of transactions' tokens, and a home looks for a receipt under both its names.
+    /// Each principal has its own claims of tokens, and a home looks for a receipt under both its names.
     pub const PRINCIPAL_TOKENS: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;

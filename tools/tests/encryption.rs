@@ -317,10 +317,9 @@ fn a_recovery_takes_the_keys_and_policies_that_its_survivor_lacks_from_the_archi
     (0..2).for_each(|place| nodes.kill(place));
     nodes.restart(2);
     let [first, second] = [0, 1].map(|place| nodes.natives[place]);
-    well(run(
-        nodes.node(2),
-        &format!("admin recover --yes --cluster-key {} --lost {first} {second}", text(&key)),
-    ));
+    let plan = format!("admin recover --cluster-key {} --lost {first} {second}", text(&key));
+    wait_for("the survivor misses the others", || code(&run(nodes.node(2), &plan)) == 0);
+    well(run(nodes.node(2), &format!("{plan} --yes")));
     assert_eq!(well(run(nodes.node(2), "admin keys list")), expected);
     assert!(well(run(nodes.node(2), "admin policies show denies")).contains("Deny"));
     nodes.stop();
@@ -345,8 +344,8 @@ fn a_restore_of_everything_neither_loses_a_deleted_tables_policy_nor_renames_a_k
     let statement =
         json!({ "Effect": "Deny", "Principal": "*", "Action": "dynamodb:Scan", "Resource": "*" });
     let by_name = dir.join("policy.json");
-    let own = r#"{"Statement":{"Effect":"Allow","Action":"*","Resource":"arn:*:*:*:*:table/${aws:username}"}}"#;
-    fs::write(&by_name, own).unwrap();
+    let own = json!({ "Effect": "Allow", "Action": "*", "Resource": "arn:*:*:*:*:table/${aws:username}" });
+    fs::write(&by_name, json!({ "Version": "2012-10-17", "Statement": own }).to_string()).unwrap();
     well(run(&node, &format!("admin policies put own {}", text(&by_name))));
     let put = json!({
         "ResourceArn": "arn:aws:dynamodb:r:1:table/guarded", "Policy": json!({ "Statement": statement }).to_string(),

@@ -138,8 +138,8 @@ impl Coordinator {
         Coordinator::claiming_as(None, request, first_table)
     }
 
-    /// The same, with a claim that binds only this principal (**Rule (tokens)**). The caller may name a principal only
-    /// when cluster version 17 is active, because an older home knows only one name of a receipt.
+    /// The same, with a claim that binds only this principal (**Rule (tokens)**). The caller may name a principal
+    /// only when cluster version 17 is active, because an older home knows only one name of a receipt.
     ///
     /// # Errors
     /// Those of [`Coordinator::new`].

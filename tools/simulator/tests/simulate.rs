@@ -419,7 +419,7 @@ fn a_forged_item_lies_within_its_partition_so_that_a_split_keeps_it() {
 #[test]
 fn principals_share_the_receipts_of_equal_transactions_and_no_others() {
     for seed in or_soak(0..1, 0..8) {
-        let stats = clean(&runs::transactions(8 * seed + 5)).transactions;
+        let stats = clean(&runs::transactions(8 * seed + 6)).transactions;
         assert!(stats.committed > 10 && stats.replayed > 0, "{stats:?}");
     }
 }

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A claim does not prove a commit: its transaction may have been cancelled or abandoned. Resolve raises the other
-//! home's floor, so that the lack of a receipt is final. A principal's receipts differ by their actions, so its claim for
-//! other actions at the same home takes this path too.
+//! home's floor, so that the lack of a receipt is final. A principal's receipts differ by their actions, so its claim
+//! for other actions at the same home takes this path too.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

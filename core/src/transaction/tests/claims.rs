@@ -65,8 +65,10 @@ fn a_committed_token_is_a_mismatch_at_every_other_home_also_after_splits() {
     }
 }
 
+type Actions = &'static [(Op, usize)];
+
 /// Each pair of different requests, also with one home, and a number of splits.
-fn pairs() -> impl Iterator<Item = (&'static [(Op, usize)], &'static [(Op, usize)], u8)> {
+fn pairs() -> impl Iterator<Item = (Actions, Actions, u8)> {
     let all = || REQUESTS.into_iter().chain([&[(Add, X)][..], &[(Add, OTHER), (Add, X)]]);
     let pairs = all().flat_map(move |a| all().flat_map(move |b| [(a, b, 0), (a, b, 2)]));
     pairs.filter(|(first, second, _)| first != second)
