@@ -148,6 +148,11 @@ pub struct Resource {
     pub is_stream: bool,
 }
 
+impl ResourcePolicy {
+    /// The attribute, beside the settings of a new table, with the revision of the policy that its creator has stored.
+    pub const REVISION_ATTRIBUTE: &str = "policy_revision";
+}
+
 /// The table that a [`ResourcePolicy`] belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

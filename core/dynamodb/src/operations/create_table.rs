@@ -186,6 +186,8 @@ pub(super) struct Create {
     encryption: Option<Encryption>,
     /// The `ResourcePolicy`, until it is stored. That happens first, so that the table is never without it.
     policy: Option<String>,
+    /// The revision of that policy, once it is stored.
+    policy_revision: Option<u64>,
     /// Once a table with indexes or a stream has been created.
     settling: Option<Settling>,
 }
@@ -264,6 +266,7 @@ fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
         settings,
         encryption: declared.encryption,
         policy: None,
+        policy_revision: None,
         settling: None,
     })
 }
@@ -427,12 +430,13 @@ impl Operation for Create {
             ConfigureTarget::New(create),
             &self.settings,
             context.options.enforce_capacity,
+            self.policy_revision,
         ))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         if self.policy.take().is_some() {
-            resource_policy::stored(reply, &self.name)?;
+            self.policy_revision = resource_policy::stored(reply, &self.name)?.map(|it| it.1);
             // Every router has a change of access within a second. The table must not exist before that.
             return Ok(Next::StartAfter { nanos: forebay_core::time::Nanos::PER_SECOND });
         }

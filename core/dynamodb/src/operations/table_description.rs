@@ -50,8 +50,13 @@ pub(super) fn configure_request(
     table: ConfigureTarget<'_>,
     settings: &TableSettings,
     enforce_capacity: bool,
+    policy_revision: Option<u64>,
 ) -> Next {
-    let settings = settings.add_to(Item::new()).to_bytes().expect("the tags were validated");
+    let mut item = settings.add_to(Item::new());
+    if let Some(revision) = policy_revision {
+        item = item.with(crate::auth::ResourcePolicy::REVISION_ATTRIBUTE, revision);
+    }
+    let settings = item.to_bytes().expect("the tags were validated");
     Next::send(NativeRequest::new(&ConfigureTableRequest {
         table,
         settings: &settings,

@@ -84,7 +84,12 @@ impl<C: Change> Modify<C> {
             changes_features: settings.features != before,
             is_extended: settings.extended.is_some(),
         };
-        Ok(configure_request(ConfigureTarget::Existing(record.id.0), &settings, enforce_capacity))
+        Ok(configure_request(
+            ConfigureTarget::Existing(record.id.0),
+            &settings,
+            enforce_capacity,
+            None,
+        ))
     }
 
     fn finish(&mut self, context: &Context, table: Table) -> Next {

@@ -130,7 +130,7 @@ fn greet(
         Some(table) => (table.id, table.status),
         None if lead.creations.is_creating(&source.name) => return Ok(None),
         None => {
-            check_name_is_free(lead, &source.name)?;
+            check_name_is_free(lead, &source.name, None, now_micros / 1000)?;
             let partitions_min =
                 partitions_for(source.capacity, caps, lead.context.partitions_max())?;
             lead.creations.create_replica(

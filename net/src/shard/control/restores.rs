@@ -255,7 +255,7 @@ impl Control {
         let for_size = self.size_splits.bytes_max.map_or(0, |max| bytes.div_ceil(max / 2 + 1));
         let created_unix_millis = groups.unix_micros() / 1000;
         let (lead, _) = self.system.serve(groups, requests)?;
-        check_name_is_free(lead, &source.name)?;
+        check_name_is_free(lead, &source.name, None, created_unix_millis)?;
         if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }

@@ -2,13 +2,14 @@
 
 use forebay_core::admission::{Capacity, CapacityError, Caps};
 use forebay_core::ids::TableId;
-use forebay_core::item::{Item, ItemRef};
+use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
     ErrorCause, ErrorCode, SettingsReply,
 };
 use forebay_core::table::{SETTINGS_BYTES_MAX, TableSettings};
 use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::ResourcePolicy;
 
 use super::regions::replica_change;
 use super::tables::{named, new_table};
@@ -51,7 +52,7 @@ impl Control {
             }
             ArchivedConfigureTarget::New(create) => {
                 let (settings, enforced) = checked_settings(request, caps, lead)?;
-                let new = new_table(lead, create, created_unix_millis)?;
+                let new = new_table(lead, create, policy_revision(request)?, created_unix_millis)?;
                 let partitions = partitions_for(enforced, caps, lead.context.partitions_max())?;
                 let SystemState { creations, context, .. } = lead;
                 let table =
@@ -78,6 +79,14 @@ impl Control {
         self.run_system(groups, requests, groups.now);
         self.configure_table(groups, requests, caps, caller, request)
     }
+}
+
+/// The revision of the resource policy that the request's sender has stored for its new table.
+fn policy_revision(request: &ArchivedConfigureTableRequest<'_>) -> Result<Option<u64>, Refusal> {
+    Ok(match ItemRef::validate_new(&request.settings)?.get(ResourcePolicy::REVISION_ATTRIBUTE) {
+        Some(ValueRef::N(number)) => number.to_number().to_u64(),
+        _ => None,
+    })
 }
 
 /// The request's settings, and the capacity to enforce.

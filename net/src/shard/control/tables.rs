@@ -15,6 +15,7 @@ use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
 
 use super::{Control, System};
+use crate::cluster::security::access;
 use crate::cluster::{NewTable, NotStored, SystemState};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -104,7 +105,7 @@ impl Control {
                 lead.creations.create_home(&mut lead.context, created_unix_millis)?
             }
             _ => {
-                let new = new_table(lead, request, created_unix_millis)?;
+                let new = new_table(lead, request, None, created_unix_millis)?;
                 lead.creations.create(&mut lead.context, new)
             }
         };
@@ -218,10 +219,11 @@ impl Requests {
 pub(super) fn new_table(
     lead: &SystemState,
     request: &ArchivedCreateTableRequest<'_>,
+    policy_revision: Option<u64>,
     created_unix_millis: u64,
 ) -> Result<NewTable, Refusal> {
     let name = request.name.get();
-    check_name_is_free(lead, name)?;
+    check_name_is_free(lead, name, policy_revision, created_unix_millis)?;
     let schema = schema_of(request)?;
     let (partitions, max) = (request.partitions.to_native(), lead.context.partitions_max());
     if partitions > max {
@@ -233,7 +235,13 @@ pub(super) fn new_table(
     Ok(NewTable { name: name.to_owned(), schema, partitions, created_unix_millis })
 }
 
-pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), Refusal> {
+/// `policy_revision` names the resource policy that the table's creator has stored for the table.
+pub(super) fn check_name_is_free(
+    lead: &SystemState,
+    name: &str,
+    policy_revision: Option<u64>,
+    unix_millis: u64,
+) -> Result<(), Refusal> {
     validate_table_name(name)?;
     if derived::kind_of(name).is_some() {
         return Err(NotStored::derived(name).into());
@@ -243,7 +251,13 @@ pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), R
         let words = "this name is reserved for the deletion of another table";
         return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
     }
-    check_is_absent(lead, name)
+    check_is_absent(lead, name)?;
+    if !access::may_create(lead, name, policy_revision, unix_millis) {
+        let words =
+            "a CreateTable with a resource policy has reserved this name; try again in a minute";
+        return Err(Refusal::constant(ErrorCode::TableExists, words));
+    }
+    Ok(())
 }
 
 fn check_is_absent(lead: &SystemState, name: &str) -> Result<(), Refusal> {

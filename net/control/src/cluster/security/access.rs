@@ -459,6 +459,25 @@ fn table_id(catalog: &Catalog, resource: &Resource) -> Option<u64> {
     catalog.named(&resource.table).map(|it| it.id.0)
 }
 
+/// Whether a new table of this name would get exactly the policy that its creator has stored, whose revision is
+/// `revision`. Otherwise the table would inherit the policy of another CreateTable, or would lack its own. A restored
+/// policy is meant for any table of its name.
+pub fn may_create(
+    state: &SystemState,
+    name: &str,
+    revision: Option<u64>,
+    unix_millis: u64,
+) -> bool {
+    let resource = Resource { table: name.to_owned(), is_stream: false };
+    match state.credentials.resource_policy(&resource).map(|it| (it.owner, it.revision_id)) {
+        Some((Owner::Awaited(until), stored)) if unix_millis < until => {
+            let is_restored = until > stored + CREATION_MILLIS;
+            revision.map_or(is_restored, |it| it == stored)
+        }
+        _ => revision.is_none(),
+    }
+}
+
 /// Moves the keys of earlier cluster versions, and lets tags and resource policies follow their tables: a policy binds
 /// to the table that it has awaited, and ends with its table.
 pub fn settle(state: &mut SystemState, now: Nanos) {

@@ -142,6 +142,18 @@ fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it()
         Ok(Some(AccessAnswer::TableExists)),
         "a concurrent CreateTable"
     );
+    let Ok(Some(AccessAnswer::ResourcePolicy(Some((_, revision))))) =
+        world.access(put("made", true))
+    else {
+        panic!("a repetition finds the policy");
+    };
+    let now_millis = world.state.context.unix_millis(world.now);
+    let may_create = |revision, later_millis: u64| {
+        access::may_create(&world.state, "made", revision, now_millis + later_millis)
+    };
+    assert!(may_create(Some(revision), 0));
+    assert!(!may_create(None, 0) && !may_create(Some(revision + 1), 0), "another creator");
+    assert!(may_create(None, 60_000) && !may_create(Some(revision), 60_000), "it has expired");
     let id = world.create("made", 1);
     (0..20).for_each(|_| world.turn());
     assert_eq!(guarded(&mut world), ["table/made", "table/never"]);
