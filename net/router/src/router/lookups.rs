@@ -256,6 +256,12 @@ impl Lookups {
         Some(sent.asked)
     }
 
+    /// Whether the server's oldest unanswered frame of lookups has this correlation id.
+    pub(super) fn awaits(&self, at: At, correlation: u64) -> bool {
+        let oldest = self.place(at).and_then(|place| self.under_way[place].front());
+        oldest.is_some_and(|it| it.correlation == correlation)
+    }
+
     pub(super) fn keep(&mut self, mut asked: Vec<Asked>) {
         asked.clear();
         self.spares.push(asked);

@@ -14,7 +14,7 @@ use forebay_core::table::{TableDescription, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 
 use super::batch::Batch;
-use super::http::{access, health};
+use super::http::health;
 use super::keys::{self, Keys};
 use super::lookups::{Asked, What};
 use super::names::Names;
@@ -245,7 +245,12 @@ impl Router {
 
     /// Handles a MemDS server's response. Returns false if it is invalid.
     pub(super) fn server_frame(&mut self, at: u32, frame: &Frame<'_>) -> bool {
-        if access::is_poll(frame) {
+        let is_poll = match Kind::from_wire(frame.kind) {
+            Some(Kind::AdminReply) => true,
+            Some(Kind::ErrorReply) => !self.lookups.awaits(at, frame.correlation),
+            _ => false,
+        };
+        if is_poll {
             self.upstreams.answered(at);
             self.keys_polled(frame);
             return true;
@@ -329,11 +334,11 @@ impl Router {
             return;
         }
         if asked.what == What::CachedTable {
-            if answer.state == AnswerState::Unknown as u8
-                && let Some(table) = self.routes.table(asked.table)
-            {
-                self.names.forget(&table.name);
-                self.routes.forget_table(asked.table);
+            if answer.state == AnswerState::Unknown as u8 {
+                if let Some(table) = self.routes.table(asked.table) {
+                    self.names.forget(&table.name);
+                }
+                self.routes.deny_table(asked.table, self.now);
             }
             return;
         }

@@ -32,6 +32,8 @@ const ROUTES_MAX: usize = 128 * 1024;
 const TABLES_MAX: usize = 64 * 1024;
 /// A cache with more tables looks for deleted ones.
 const UNCHECKED_TABLES_MAX: usize = 32;
+/// How long the denial of a table is remembered: longer than any request lasts.
+const DENIAL_KEPT_NANOS: u64 = 60 * Nanos::PER_SECOND;
 const NOBODY: u32 = u32::MAX;
 
 /// One partition's record, and its members' upstreams.
@@ -134,6 +136,8 @@ pub(super) struct Routes {
     count: usize,
     /// The tables that the search for deleted ones has yet to check.
     unchecked: Vec<u64>,
+    /// When a MemDS server last responded that a table does not exist, for the recent ones.
+    denied_at: IdMap<u64, Nanos>,
 }
 
 impl Routes {
@@ -146,6 +150,7 @@ impl Routes {
             ranges: IdMap::default(),
             count: 0,
             unchecked: Vec::new(),
+            denied_at: IdMap::default(),
         }
     }
 
@@ -189,6 +194,20 @@ impl Routes {
     pub(super) fn forget_table(&mut self, id: u64) {
         self.tables.remove(&id);
         self.count -= self.ranges.remove(&id).map_or(0, |ranges| ranges.len());
+    }
+
+    /// Forgets a table that a MemDS server does not know, and remembers that response. A returning node's own MemDS
+    /// server may still know the table, and bring its routes back.
+    pub(super) fn deny_table(&mut self, id: u64, now: Nanos) {
+        self.forget_table(id);
+        if self.denied_at.insert(id, now).is_none() {
+            self.denied_at.retain(|_, at| now.since(*at) < DENIAL_KEPT_NANOS);
+        }
+    }
+
+    /// Whether a MemDS server has responded at or after `since` that the table does not exist.
+    pub(super) fn is_denied(&self, id: u64, since: Nanos) -> bool {
+        self.denied_at.get(&id).is_some_and(|at| *at >= since)
     }
 
     /// The cached route for a key.

@@ -13,9 +13,6 @@ use crate::frame::Frame;
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The polling interval until the first list of keys has arrived.
 const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
-/// The bit that is set in the correlation id of a poll for access keys. The id's other bits hold the time at which the
-/// poll was sent.
-const POLL_BIT: u64 = 1 << 63;
 
 /// The cached access keys, and the state of their polling.
 #[derive(Debug)]
@@ -57,10 +54,6 @@ fn apply(update: &Update, verifier: &mut Verifier) {
     }
 }
 
-pub(in crate::router) fn is_poll(frame: &Frame<'_>) -> bool {
-    frame.correlation & POLL_BIT != 0
-}
-
 impl Router {
     pub(super) fn poll_keys(&mut self) {
         let now = self.now;
@@ -71,7 +64,8 @@ impl Router {
         self.context.metrics.access_keys_age_seconds.set(age_nanos / Nanos::PER_SECOND);
         let command = AdminCommand::Keys(access.cache.poll());
         for server in self.lookups.chosen(&self.upstreams) {
-            self.upstreams.append(server, now, |out| command.append_to(out, POLL_BIT | now.0));
+            // The correlation id is the poll's time, which dates the keys in the response.
+            self.upstreams.append(server, now, |out| command.append_to(out, now.0));
         }
     }
 
@@ -82,7 +76,7 @@ impl Router {
         else {
             return;
         };
-        let asked_at = Nanos(frame.correlation & !POLL_BIT);
+        let asked_at = Nanos(frame.correlation);
         let (update, is_paging) = access.cache.update(answer, asked_at, self.now);
         if is_paging {
             access.poll_at = self.now;

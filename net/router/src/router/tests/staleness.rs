@@ -32,6 +32,8 @@ pub(super) struct Replicas {
     stale: BTreeSet<usize>,
     /// Only the stale replicas still have the table.
     pub(super) is_table_deleted: bool,
+    /// A MemDS server that has missed that deletion too.
+    pub(super) stale_memds: Option<usize>,
     /// The node of each read with a limit.
     asked: Vec<usize>,
 }
@@ -145,6 +147,21 @@ fn a_replica_that_has_missed_its_tables_deletion_serves_no_read() {
         world.send_http(conn, post(operation, body));
         world.run_for(1_000 * MILLI);
         assert_eq!(world.take_statuses(conn), [400], "{operation}");
+    }
+}
+
+#[test]
+fn a_memds_server_that_has_missed_a_tables_deletion_does_not_outweigh_another() {
+    for server in 0..2 {
+        let mut world = world();
+        read(&mut world, READS[0]);
+        world.replicas.stale.extend(0..3);
+        (world.replicas.is_table_deleted, world.replicas.stale_memds) = (true, Some(server));
+        let conn = world.connect_http();
+        world.send_http(conn, post(READS[0].0, READS[0].1));
+        world.run_for(10_000 * MILLI);
+        assert_eq!(world.metrics().stale_reads.get(), 0);
+        assert!(matches!(world.take_statuses(conn)[..], [400..]));
     }
 }
 

@@ -516,7 +516,9 @@ impl World {
             let found = records.iter().find(|partition| partition.record.range.contains(key));
             bytes.push(match (question.table.to_native(), found) {
                 (0, _) => (0, Vec::new(), system.to_bytes()),
-                _ if self.replicas.is_table_deleted => {
+                _ if self.replicas.is_table_deleted
+                    && self.replicas.stale_memds != Some(server) =>
+                {
                     (RouteAnswer::NO_LEADER, Vec::new(), Vec::new())
                 }
                 (Question::BY_NAME, _) if key == b"users" => (0, table.clone(), Vec::new()),
