@@ -422,6 +422,10 @@ impl Store {
     /// the split entries up to that slot, so this function creates their children. A member without data also takes
     /// over the key range that `lineage` has at that slot.
     pub fn pass_splits(&mut self, group: GroupOrdinal, lineage: Lineage, upto: Slot) {
+        // The lineage may have forgotten splits, so nothing would show that an older snapshot precedes one of them.
+        if let Some(slot) = lineage.forgets_next() {
+            self.receiver.give_up_before(group, slot, &mut self.pages);
+        }
         let made = self.groups.create_missed_children(group, &lineage, upto);
         let state = self.groups.get_mut(group);
         if state.member.as_ref().is_some_and(|member| !member.keeps_state()) {

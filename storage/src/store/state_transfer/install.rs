@@ -338,6 +338,20 @@ impl SnapshotReceiver {
         self.failed = Some((install.group, error));
     }
 
+    /// Ends the group's install if its snapshot is older than `slot`, and its commit has not begun.
+    pub(in crate::store) fn give_up_before(
+        &mut self,
+        group: GroupOrdinal,
+        slot: Slot,
+        pages: &mut PageStore,
+    ) {
+        if self.install_of(group).is_some_and(|it| it.head.slot < slot)
+            && !self.is_committing(group)
+        {
+            self.give_up(InstallError::TooOld { trimmed: slot }, pages);
+        }
+    }
+
     /// The group leaves this shard.
     pub(in crate::store) fn drop_install_of(
         &mut self,

@@ -331,6 +331,23 @@ fn neither_half_is_dropped_before_the_shell_has_heard_of_a_child_that_a_snapshot
 }
 
 #[test]
+fn an_install_ends_when_its_member_passes_splits_that_a_lineage_may_have_forgotten() {
+    let mut watch = with_a_checkpoint(1);
+    let (head, _) = super::snapshot::snapshot_of(&watch.items_at(Slot(8)), Slot(20));
+    watch.rig.store.begin_install(watch.group, head).expect("it is newer");
+    let mut lineage = Lineage::new(KeyRange::ALL, 1);
+    for n in 1..=9 {
+        let members = ConfigurationAt { slot: Slot(0), configuration: founders() };
+        let cut = Separator::before_hash(u64::MAX >> n);
+        let split = Split::new(n, lineage.range().clone(), members, cut).expect("it is inside");
+        lineage = Lineage::after(Some(&lineage), Slot(20 + n), &split);
+    }
+    watch.rig.store.pass_splits(watch.group, lineage, Slot(15));
+    let too_old = InstallError::TooOld { trimmed: Slot(22) };
+    assert_eq!(watch.rig.store.receiver.take_failure(), Some((watch.group, too_old)));
+}
+
+#[test]
 fn a_configuration_that_waited_for_a_snapshot_is_logged_as_chosen() {
     let mut watch = with_a_checkpoint(1);
     watch.accept(17, 9, &[100]);
