@@ -27,6 +27,8 @@ use super::cluster_changes::{find, list_of};
 use crate::cli::connection::Connection;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long rebuilds must stay blocked before the command fails. Elections and repairs block them for seconds.
+const BLOCKED_MAX: Duration = Duration::from_secs(20);
 
 fn moves(cluster: &Cluster) -> Result<MovesStatus, Failure> {
     match cluster.ask(&AdminCommand::Moves)? {
@@ -121,10 +123,11 @@ pub(super) fn drain(
             return Ok(());
         }
         let obstacle = moves.rebuilds_blocked_by.as_deref();
-        if drain.members == 0 && drain.are_rebuilds_blocked {
+        if progress.is_stuck(drain, Instant::now()) {
             let message = format!(
-                "{name} holds no replicas now, but {} cannot get a third one{}. Keep the node's data until \
-                 `forebay admin groups` shows three replicas for them, and run this command again",
+                "{name} holds no replicas now, but {} cannot be rebuilt, for lack of a quorum or a destination{}. Keep \
+                 the node's data until `forebay admin groups` shows three replicas for every group, and run this \
+                 command again",
                 counted(drain.groups_rebuilding, "group"),
                 obstacle.map(|why| format!(": {why}")).unwrap_or_default(),
             );
@@ -220,9 +223,18 @@ struct Progress {
     /// When the bytes were known first, how many there were, and in how many members.
     begun: Option<(Instant, u64, u64)>,
     said: String,
+    /// Since when the node has been empty, and no remaining rebuild could proceed.
+    blocked_since: Option<Instant>,
 }
 
 impl Progress {
+    /// Whether only blocked rebuilds have remained for [`BLOCKED_MAX`].
+    fn is_stuck(&mut self, drain: &DrainStatus, now: Instant) -> bool {
+        let is_blocked = drain.members == 0 && drain.are_rebuilds_blocked;
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+        self.blocked_since.is_some_and(|since| now - since >= BLOCKED_MAX)
+    }
+
     /// The progress line, if it has changed. `obstacle` is the reason why rebuilds are blocked.
     fn words(
         &mut self,
@@ -280,6 +292,24 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_drain_gives_up_only_on_rebuilds_that_stay_blocked() {
+        let (begun, mut progress) = (Instant::now(), Progress::default());
+        let polls = [
+            (0, 1, true),
+            (30, 0, true),
+            (49, 0, false),
+            (50, 0, true),
+            (69, 0, true),
+            (70, 0, true),
+        ];
+        let stuck = polls.map(|(seconds, members, are_rebuilds_blocked)| {
+            let drain = DrainStatus { members, are_rebuilds_blocked, ..DrainStatus::default() };
+            progress.is_stuck(&drain, begun + Duration::from_secs(seconds))
+        });
+        assert_eq!(stuck, [false, false, false, false, false, true]);
+    }
 
     #[test]
     fn what_is_left_is_said_with_rate_and_time_once() {

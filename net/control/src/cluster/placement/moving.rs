@@ -148,12 +148,8 @@ impl Placement {
     /// counts every group that lacks a storage replica, except those that still list their absent member as a learner.
     pub fn groups_rebuilding(&self) -> impl Iterator<Item = GroupId> {
         let is_rebuilding = |group: &Group| {
-            let Some((_, report)) = &group.report else {
-                // The group has not reported to this leader of the system group yet. Count it only if a majority of its
-                // shards are alive, because a group without a quorum will never report.
-                let responsive = group.peers.iter().filter(|it| !self.is_dead(**it));
-                return 2 * responsive.count() > group.peers.len();
-            };
+            // A group that has not reported to this leader of the system group may lack a replica too.
+            let Some((_, report)) = &group.report else { return true };
             let configuration = &report.at.configuration;
             let has_copy = |it: &&Member| {
                 it.role == MemberRole::Storage
@@ -165,14 +161,15 @@ impl Placement {
         groups.filter(move |id| self.groups.get(id).is_some_and(is_rebuilding))
     }
 
-    /// Whether the group's rebuild needs an operator: the group has lost its quorum, or no shard can take the copy.
+    /// Whether the group's rebuild cannot proceed now: the group has no leader or no quorum, or no shard can take the
+    /// copy. That also holds for moments during elections and repairs.
     #[must_use]
     pub fn is_rebuild_blocked(&self, id: GroupId) -> bool {
         let Some(Group { report: Some((_, report)), spare, .. }) = self.groups.get(&id) else {
-            return false;
+            return true;
         };
         let configuration = &report.at.configuration;
-        let is_alive = |it: &Member| !self.is_dead(it.peer);
+        let is_alive = |it: &Member| self.is_working(it.peer);
         let alive = Vec::from_iter(configuration.voters().copied().filter(is_alive));
         let has_destination = spare.is_some()
             || self.awaits_sizes()
