@@ -2,6 +2,7 @@
 //! thread, because only that thread may wait for the object store. They travel as JSON.
 
 use forebay_core::admission::Capacity;
+use forebay_core::archive::ObjectFault;
 use serde::{Deserialize, Serialize};
 
 pub use crate::index_choice::{ChosenIndex, IndexChoice};
@@ -160,6 +161,9 @@ pub struct BackupError {
     pub fault: BackupFault,
     /// For people.
     pub message: String,
+    /// What the error says about an object of the archive. Only the process in which the error arose has this.
+    #[serde(skip)]
+    pub object: ObjectFault,
 }
 
 impl std::fmt::Display for BackupError {
@@ -171,7 +175,7 @@ impl std::fmt::Display for BackupError {
 impl BackupError {
     /// An error with this message.
     pub fn new(fault: BackupFault, message: impl Into<String>) -> BackupError {
-        BackupError { fault, message: message.into() }
+        BackupError { fault, message: message.into(), object: ObjectFault::None }
     }
 }
 

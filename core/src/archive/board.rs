@@ -45,6 +45,19 @@ pub enum TaskFault {
     Corrupt,
 }
 
+/// What a failure says about an object of the archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectFault {
+    /// The failure has another cause.
+    #[default]
+    None,
+    /// The object store has rejected or failed a request.
+    Store,
+    /// The object with this path is missing or corrupt.
+    Lost(String),
+}
+
 /// Each call can be repeated. Coordinators and workers identify themselves by random numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -57,6 +70,8 @@ pub enum BoardCall {
     Hold(u64, (String, u32)),
     /// It has stored the task's result, or has failed.
     End(u64, (String, u32), Option<(TaskFault, String)>),
+    /// The worker's task has failed. A worker sends this only to a board that [takes it](BoardReply::takes_causes).
+    Fail(u64, (String, u32), (TaskFault, String), ObjectFault),
     /// Lists the folders that are on offer.
     List,
 }
@@ -71,18 +86,27 @@ pub struct BoardReply {
     pub running: usize,
     /// The worst failure since the last offer.
     pub failure: Option<(TaskFault, String)>,
+    /// That failure's cause. None if the worker or the board is of release 0.4.0, which names it only in the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<ObjectFault>,
+    /// Whether the board knows [`BoardCall::Fail`]. It is set in the reply to [`BoardCall::Take`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_causes: bool,
     /// The task that the worker has taken, or may go on with.
     pub task: Option<(Posting, u32)>,
     /// For [`BoardCall::List`].
     pub folders: Vec<String>,
 }
 
+/// A task's fault and message, and its cause if the worker has named one.
+type Failure = ((TaskFault, String), Option<ObjectFault>);
+
 #[derive(Debug, Default)]
 struct Offer {
     posting: Posting,
     wanted: Vec<u32>,
     done: BTreeSet<u32>,
-    failure: Option<(TaskFault, String)>,
+    failure: Option<Failure>,
     /// The number of its last grant.
     granted: u64,
 }
@@ -107,28 +131,39 @@ impl Board {
                     self.leases.values().filter(|(_, it)| it.0 == posting.folder).count();
                 let known = self.offers.remove(&coordinator).map(|it| it.1).unwrap_or_default();
                 reply.done = wanted.iter().copied().filter(|it| known.done.contains(it)).collect();
-                reply.failure = known.failure;
+                if let Some((failure, cause)) = known.failure {
+                    (reply.failure, reply.cause) = (Some(failure), cause);
+                }
                 let (done, granted) = (reply.done.clone(), known.granted);
                 let offer = Offer { posting, wanted, done, failure: None, granted };
                 self.offers.insert(coordinator, (now, offer));
             }
-            BoardCall::Take(worker) => reply.task = self.grant(worker, now),
+            BoardCall::Take(worker) => {
+                (reply.task, reply.takes_causes) = (self.grant(worker, now), true)
+            }
             BoardCall::Hold(worker, task) => {
                 reply.task = self.offers_of(&task.0).next().map(|it| (it.posting.clone(), task.1));
                 self.leases.insert(worker, (now, task));
             }
-            BoardCall::End(worker, (folder, number), failure) => {
-                self.leases.remove(&worker);
-                for offer in self.offers_of(&folder) {
-                    offer.done.extend(failure.is_none().then_some(number));
-                    offer.failure = offer.failure.take().max(failure.clone());
-                }
+            BoardCall::End(worker, task, failure) => {
+                self.end(worker, task, failure.map(|it| (it, None)))
+            }
+            BoardCall::Fail(worker, task, failure, cause) => {
+                self.end(worker, task, Some((failure, Some(cause))))
             }
             BoardCall::List => {
                 reply.folders = self.offers.values().map(|it| it.1.posting.folder.clone()).collect()
             }
         }
         reply
+    }
+
+    fn end(&mut self, worker: u64, (folder, number): (String, u32), failure: Option<Failure>) {
+        self.leases.remove(&worker);
+        for offer in self.offers_of(&folder) {
+            offer.done.extend(failure.is_none().then_some(number));
+            offer.failure = offer.failure.take().max(failure.clone());
+        }
     }
 
     fn offers_of(&mut self, folder: &str) -> impl Iterator<Item = &mut Offer> {
@@ -184,5 +219,9 @@ mod tests {
         assert_eq!(call(BoardCall::Hold(1, ("2".into(), 0)), 9).task, None);
         call(BoardCall::End(0, ("1".into(), 0), None), 9);
         assert_eq!(call(offer(1), 9).done, [0].into());
+        let (failure, cause) = ((TaskFault::Corrupt, String::new()), ObjectFault::Lost("a".into()));
+        call(BoardCall::Fail(4, ("1".into(), 1), failure.clone(), cause.clone()), 9);
+        let reply = call(offer(1), 9);
+        assert_eq!((reply.failure, reply.cause), (Some(failure), Some(cause)));
     }
 }

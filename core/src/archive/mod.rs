@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use board::{Board, BoardCall, BoardReply, Posting, TaskFault};
+pub use board::{Board, BoardCall, BoardReply, ObjectFault, Posting, TaskFault};
 pub use claims::{Claim, Claims};
 pub use holds::{Hold, HoldCommand, Holder};
 

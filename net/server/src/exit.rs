@@ -202,7 +202,7 @@ impl From<Error> for Failure {
             | Error::CutShort { .. }
             | Error::LostRecords { .. }
             | Error::Conflict { .. }
-            | Error::Task(forebay_core::archive::TaskFault::Corrupt, _) => Exit::Damage,
+            | Error::Task(forebay_core::archive::TaskFault::Corrupt, ..) => Exit::Damage,
             Error::Key { .. } => Exit::Usage,
             Error::Newer { .. } => Exit::Newer,
             _ => Exit::Other,

@@ -1,12 +1,13 @@
-//! Recovers the details of another node's [`Error`](crate::Error), which every release sends only as text.
+//! Recovers the cause of a task's failure on a node of release 0.4.0, which sends only the error's text.
 
-/// Whether the message is that of an [`Error::Store`](crate::Error::Store).
+use forebay_core::archive::ObjectFault;
+
+/// The cause that the message of an [`Error`](crate::Error) names.
 #[must_use]
-pub fn is_store_error(message: &str) -> bool {
-    message.contains("(archive path /")
-}
-
-/// The path in the message about a missing or corrupt object.
-pub(crate) fn lost_path(message: &str) -> Option<&str> {
-    message.split_once("archive object ")?.1.split(' ').next()
+pub fn object_fault(message: &str) -> ObjectFault {
+    if message.contains("(archive path /") {
+        return ObjectFault::Store;
+    }
+    let path = message.split_once("archive object ").and_then(|it| it.1.split(' ').next());
+    path.map_or(ObjectFault::None, |it| ObjectFault::Lost(it.to_owned()))
 }

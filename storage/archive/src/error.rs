@@ -1,6 +1,6 @@
 //! Why an operation on the archive failed.
 
-use forebay_core::archive::TaskFault;
+use forebay_core::archive::{ObjectFault, TaskFault};
 use forebay_core::calendar::utc;
 use forebay_core::routing::KeyRange;
 
@@ -142,7 +142,7 @@ pub enum Error {
     },
     /// A task has failed, perhaps on another node.
     #[error("{1}")]
-    Task(TaskFault, String),
+    Task(TaskFault, String, ObjectFault),
     /// A temporary file failed.
     #[error("cannot sort records in a temporary file; check its directory's free space: {0}")]
     Scratch(#[from] std::io::Error),
@@ -159,7 +159,7 @@ impl Error {
                 | Error::Repeating { .. }
                 | Error::Unclaimed(_)
                 | Error::Scratch(_)
-                | Error::Task(TaskFault::Unavailable | TaskFault::DiskFull, _)
+                | Error::Task(TaskFault::Unavailable | TaskFault::DiskFull, ..)
                 | Error::NotRestorable { cause: GapCause::NotYetArchived, .. }
         )
     }
@@ -169,12 +169,22 @@ impl Error {
         self.lost_path().is_some_and(|it| it.starts_with(folder))
     }
 
-    /// The object that is missing or corrupt. A task's error arrives as text.
+    /// The object that is missing or corrupt.
     pub(crate) fn lost_path(&self) -> Option<&str> {
         match self {
             Error::Missing { path } | Error::Corrupt { path, .. } => Some(path),
-            Error::Task(TaskFault::Corrupt, message) => crate::compat::lost_path(message),
+            Error::Task(TaskFault::Corrupt, _, ObjectFault::Lost(path)) => Some(path),
             _ => None,
+        }
+    }
+
+    /// What the error says about an object of the archive.
+    #[must_use]
+    pub fn object_fault(&self) -> ObjectFault {
+        match self {
+            Error::Store { .. } => ObjectFault::Store,
+            Error::Task(_, _, cause) => cause.clone(),
+            _ => self.lost_path().map_or(ObjectFault::None, |it| ObjectFault::Lost(it.to_owned())),
         }
     }
 

@@ -380,7 +380,7 @@ impl Reference<'_> {
             error,
             Error::Store { source: ObjectError::Cold(_) | ObjectError::Denied(_), .. }
                 | Error::Key { .. }
-                | Error::Task(TaskFault::Invalid, _)
+                | Error::Task(TaskFault::Invalid, ..)
         );
         if !is_refusal {
             return Err(error);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use forebay_archive::{
     Archive, ClusterId, Crew, Error, LocalBoxFuture, Owner, Stage, StageCache, Work,
 };
-use forebay_core::archive::{ArchiveCommand, BoardCall, Posting, TaskFault};
+use forebay_core::archive::{ArchiveCommand, BoardCall, ObjectFault, Posting, TaskFault};
 use futures_util::future::{Either, join_all, select};
 use tokio::sync::Mutex;
 
@@ -96,7 +96,11 @@ impl Coordinator {
                 served_at = runtime.elapsed();
             } else if is_late {
                 let words = "no node takes the job's tasks; see `forebay archive status` and `forebay jobs`";
-                return Err(Error::Task(TaskFault::Unavailable, words.to_owned()));
+                return Err(Error::Task(
+                    TaskFault::Unavailable,
+                    words.to_owned(),
+                    ObjectFault::None,
+                ));
             }
             if !reply.done.is_empty() {
                 wanted.retain(|it| !reply.done.contains(it));
@@ -114,7 +118,10 @@ impl Coordinator {
                 };
                 let now = runtime.elapsed();
                 if now >= *since.get_or_insert(now) + patience {
-                    return Err(Error::Task(fault, message));
+                    let cause = reply
+                        .cause
+                        .unwrap_or_else(|| forebay_archive::compat::object_fault(&message));
+                    return Err(Error::Task(fault, message, cause));
                 }
             }
             runtime.sleep(BRISK_PAUSE * u32::from(!wanted.is_empty())).await;
@@ -135,7 +142,7 @@ impl Crew for Coordinator {
 }
 
 /// How a task has ended.
-type TaskResult = Result<(), (TaskFault, String)>;
+type TaskResult = Result<(), (TaskFault, String, ObjectFault)>;
 
 /// Runs a node's workers, and never returns. `perform` gets a task's folder and number, within a step of the job.
 pub(crate) async fn take_tasks(
@@ -149,7 +156,12 @@ pub(crate) async fn take_tasks(
     }
     let (idle, busy_until) = (Mutex::new(()), Cell::new(Duration::ZERO));
     let work = async |id: u64| {
-        let take = async || cluster.board(BoardCall::Take(id)).await?.task;
+        let takes_causes = Cell::new(false);
+        let take = async || {
+            let reply = cluster.board(BoardCall::Take(id)).await?;
+            takes_causes.set(reply.takes_causes);
+            reply.task
+        };
         let (mut next, mut last, mut pause) =
             (None::<(Posting, u32)>, None::<(String, Job, StageCache)>, FAILURE_PAUSES[0]);
         loop {
@@ -183,13 +195,23 @@ pub(crate) async fn take_tasks(
             let result =
                 match select(pin!(step), pin!(hold(cluster, id, (folder.clone(), number)))).await {
                     Either::Left((Ok(result), _)) => result,
-                    _ => Err((TaskFault::Unavailable, "its job had no coordinator".to_owned())),
+                    _ => Err((
+                        TaskFault::Unavailable,
+                        "its job had no coordinator".to_owned(),
+                        ObjectFault::None,
+                    )),
                 };
+            let end = match result.clone() {
+                Err((fault, message, cause)) if takes_causes.get() => {
+                    BoardCall::Fail(id, (folder, number), (fault, message), cause)
+                }
+                ended => BoardCall::End(id, (folder, number), ended.err().map(|it| (it.0, it.1))),
+            };
             // If this is lost, the next worker finds the result.
-            cluster.board(BoardCall::End(id, (folder, number), result.clone().err())).await;
+            cluster.board(end).await;
             busy_until.set(runtime.elapsed() + BRISK_PERIOD);
             drop(job);
-            if let Err((_, error)) = result {
+            if let Err((_, error, _)) = result {
                 tracing::info!(
                     "a task of the {} of table {} has failed: {error}",
                     posting.kind,

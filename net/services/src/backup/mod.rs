@@ -50,22 +50,22 @@ pub fn of_archive(error: Error) -> BackupError {
         Error::UnknownTable(_) => BackupFault::NoTable,
         Error::UnknownBackup(_) => BackupFault::NoBackup,
         Error::IncompleteBackup(_) => BackupFault::BackupInUse,
-        Error::Newer { .. } | Error::Key { .. } | Error::Task(TaskFault::Invalid, _) => {
+        Error::Newer { .. } | Error::Key { .. } | Error::Task(TaskFault::Invalid, ..) => {
             BackupFault::Invalid
         }
-        Error::Task(TaskFault::DiskFull, _) => BackupFault::DiskFull,
+        Error::Task(TaskFault::DiskFull, ..) => BackupFault::DiskFull,
         Error::Store { .. } => BackupFault::Unavailable,
         error if error.is_transient() => BackupFault::Unavailable,
         _ => BackupFault::Corrupt,
     };
-    BackupError::new(fault, error.to_string())
+    BackupError { fault, message: error.to_string(), object: error.object_fault() }
 }
 
 /// The same within a job, which ends if the store keeps rejecting it. A call reports that store as unavailable.
 fn of_job(error: Error) -> BackupError {
     match error {
         Error::Store { .. } if !error.is_transient() => {
-            BackupError::new(BackupFault::Invalid, error.to_string())
+            BackupError { fault: BackupFault::Invalid, ..of_archive(error) }
         }
         error => of_archive(error),
     }

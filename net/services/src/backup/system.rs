@@ -187,7 +187,7 @@ impl SystemClient {
         let Err(mut error) = result else { return result };
         let is_calm = |state: ArchiveState| state.reports.iter().all(|it| it.problems.is_empty());
         if error.fault == BackupFault::Invalid
-            && forebay_archive::compat::is_store_error(&error.message)
+            && error.object == forebay_core::archive::ObjectFault::Store
             && !self.archive_state().await.is_ok_and(is_calm)
         {
             error.fault = BackupFault::Unavailable;

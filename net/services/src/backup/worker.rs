@@ -292,7 +292,7 @@ impl Worker {
     ) -> Option<T> {
         for attempt in 0.. {
             let error = match job.step(Box::pin(step(attempt))).await {
-                Err(BackupError { fault: BackupFault::NoTable, message }) => {
+                Err(BackupError { fault: BackupFault::NoTable, message, .. }) => {
                     tracing::error!("backup {id} has failed: {message}");
                     self.errors.borrow_mut().insert(id.to_owned(), message);
                     self.failed.borrow_mut().insert(id.to_owned());

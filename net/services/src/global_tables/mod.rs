@@ -14,7 +14,6 @@
 //! | `prune` | deletes the items whose deletes a replica has lost |
 //! | `contacts` | keeps a copy of a region from sending to the original's peers |
 
-mod compat;
 mod contacts;
 pub(crate) mod copies;
 mod disposal;

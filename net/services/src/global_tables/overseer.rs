@@ -24,7 +24,6 @@ use futures_util::StreamExt;
 use futures_util::future::{join, join_all, join4};
 use futures_util::stream::FuturesUnordered;
 
-use super::compat::{NO_CONTACT, is_lack_of_contact};
 use super::contacts::Contacts;
 use super::drain::{Drains, End};
 use super::prune::{prune, ranges};
@@ -63,8 +62,8 @@ struct Memory {
     pruned: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     /// By region: the rounds in which it has responded, but had not greeted.
     silent_rounds: BTreeMap<String, u32>,
-    /// By region: when its problem was last stored.
-    worded_at: BTreeMap<String, Duration>,
+    /// By region: when its problem was last stored, and whether that problem was a lack of contact.
+    worded_at: BTreeMap<String, (Duration, bool)>,
     drains: Drains,
     /// Over the partitions of all regions: the latest time of change, and the sum of those times.
     changes: (u64, u64),
@@ -92,10 +91,11 @@ fn global_tables(catalog: &Catalog) -> impl Iterator<Item = (&Table, &Replicas)>
         .filter_map(|table| Some((table, table.settings.feature_state.replicas.as_ref()?)))
 }
 
-/// Whether a peer's current problem replaces the stored one. `age` is None if another process has stored that.
+/// Whether a peer's current problem replaces the stored one. `age` is the stored one's. It is None if another
+/// process has stored that problem, or if the problem was of another kind.
 fn replaces(current: Option<&str>, stored: Option<&str>, age: Option<Duration>) -> bool {
-    let kind = |words: Option<&str>| words.map(is_lack_of_contact);
-    kind(current) != kind(stored) || current != stored && age.is_none_or(|it| it >= REWORD_PAUSE)
+    current.is_some() != stored.is_some()
+        || current != stored && age.is_none_or(|it| it >= REWORD_PAUSE)
 }
 
 impl<'a> Overseer<'a> {
@@ -192,22 +192,27 @@ impl<'a> Overseer<'a> {
             };
             *rounds
         });
+        let mut lacks_contact = false;
         let refusal = match &greeted {
             Err(ClusterError::Failed(_, words)) => Some(words.clone()),
             Ok(Some(greeting)) if !replicas.is_known_to(greeting) => Some(format!(
                 "{region} has not heard of this replica; if the region that added it is lost, delete this table and add the replica again"
             )),
-            _ if silent_rounds > SILENT_ROUNDS_MAX => Some(format!(
-                "{region} {NO_CONTACT}, so it gets no writes from here; unless this cluster is a copy, correct its \
-                 addresses in {region} with `forebay admin regions add`"
-            )),
+            _ if silent_rounds > SILENT_ROUNDS_MAX => {
+                lacks_contact = true;
+                Some(format!(
+                    "{region} has not contacted this cluster, so it gets no writes from here; unless this cluster is a \
+                     copy, correct its addresses in {region} with `forebay admin regions add`"
+                ))
+            }
             _ => None,
         };
         let stored = replicas.peers.get(region).and_then(|it| it.refusal.clone());
         let now = self.client.runtime.elapsed();
-        let age = self.remember(id, |it| it.worded_at.get(region).map(|at| now - *at));
+        let worded = self.remember(id, |it| it.worded_at.get(region).copied());
+        let age = worded.filter(|it| it.1 == lacks_contact).map(|it| now - it.0);
         if replaces(refusal.as_deref(), stored.as_deref(), age) {
-            self.remember(id, |it| it.worded_at.insert(region.to_owned(), now));
+            self.remember(id, |it| it.worded_at.insert(region.to_owned(), (now, lacks_contact)));
             self.change(id, ReplicaChange::Greeted(region.to_owned(), refusal)).await?;
         }
         let greeting: Greeting = greeted?.ok_or(ClusterError::Stale)?;

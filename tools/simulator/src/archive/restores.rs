@@ -215,7 +215,7 @@ impl Operator {
         run_restores(&self.cluster, (&self.archive, CLUSTER), read, report).await;
     }
 
-    fn note(&self, goal: Goal, BackupError { fault, message }: BackupError) {
+    fn note(&self, goal: Goal, BackupError { fault, message, .. }: BackupError) {
         let mut state = self.state.borrow_mut();
         if fault == BackupFault::Corrupt {
             state.corruption = Some(message.clone());

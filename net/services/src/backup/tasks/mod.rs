@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use forebay_archive::{Archive, ArchiveTask, Part, StageCache};
-use forebay_core::archive::TaskFault;
+use forebay_core::archive::{ObjectFault, TaskFault};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -88,14 +88,16 @@ pub(crate) async fn perform(
 }
 
 /// [`of_job`] gives the fault back to the coordinator.
-pub(crate) fn failure(BackupError { fault, message }: BackupError) -> (TaskFault, String) {
+pub(crate) fn failure(
+    BackupError { fault, message, object }: BackupError,
+) -> (TaskFault, String, ObjectFault) {
     let fault = match fault {
         BackupFault::Unavailable | BackupFault::TableInUse => TaskFault::Unavailable,
         BackupFault::DiskFull => TaskFault::DiskFull,
         BackupFault::Corrupt => TaskFault::Corrupt,
         _ => TaskFault::Invalid,
     };
-    (fault, message)
+    (fault, message, object)
 }
 
 #[cfg(test)]

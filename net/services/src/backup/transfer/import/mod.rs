@@ -146,8 +146,9 @@ async fn plan(Attempt { buckets, transfer, work, shares_tasks, .. }: &Attempt<'_
     if !shares_tasks {
         return compute.await;
     }
-    let compute =
-        async { compute.await.map_err(failure).map_err(|(fault, why)| Error::Task(fault, why)) };
+    let compute = async {
+        compute.await.map_err(failure).map_err(|(fault, why, cause)| Error::Task(fault, why, cause))
+    };
     work.remember("objects", compute).await.map_err(of_job)
 }
 
@@ -202,6 +203,7 @@ async fn load(
         Err(BackupError {
             fault: fault @ (BackupFault::Invalid | BackupFault::Corrupt),
             message,
+            ..
         }) => {
             // Also this node's loads may still be in flight.
             lease.unshare();
