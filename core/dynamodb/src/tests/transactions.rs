@@ -87,6 +87,27 @@ impl Script {
     }
 }
 
+/// A receipt is found by its request's digest. If a release computed another one, a retry through a router of that release
+/// would take effect a second time.
+#[test]
+fn golden_digests_of_requests() {
+    let update = json!({ "Update": {
+        "TableName": "things", "Key": key(3), "UpdateExpression": "SET a.b = if_not_exists(c, :n) ADD d :n REMOVE e[0]",
+        "ConditionExpression": "size(f) < :n OR NOT begins_with(g, :s)",
+        "ExpressionAttributeValues": { ":n": { "N": "1" }, ":s": { "S": "x" } },
+    } });
+    let statement = "UPDATE things SET n = n + 1 WHERE pk = 'a' AND sk = 1 AND m IN [1, 2]";
+    let scripts = [
+        Script::located(WRITE, &items(&[put(1), check("things", 2), update]), &[3, 3, 3]),
+        Script::located("ExecuteTransaction", &statements(&[statement]), &[3]),
+    ];
+    let digests = scripts.map(|script| match script.sent_step().step {
+        Native::Decide(decide) => decide.digest,
+        step => panic!("{step:?}"),
+    });
+    assert_eq!(digests, [0, 0]);
+}
+
 #[test]
 fn a_transaction_within_one_partition_is_one_request_and_a_replay_reports_read_units() {
     for (is_replay, kind, units) in
