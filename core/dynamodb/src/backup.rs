@@ -15,6 +15,17 @@ pub struct BackupCall {
     pub table: String,
     /// What to do.
     pub action: BackupAction,
+    /// The id of the table whose tags have decided a policy. The call must then not reach the backups or the history of
+    /// an earlier table with the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_id: Option<u64>,
+}
+
+impl BackupCall {
+    /// A call about any table that has or had this name.
+    pub fn new(table: impl Into<String>, action: BackupAction) -> BackupCall {
+        BackupCall { table: table.into(), action, table_id: None }
+    }
 }
 
 /// See [`BackupCall`].

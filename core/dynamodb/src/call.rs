@@ -15,7 +15,6 @@
 //!
 //! *Invariant*: a call responds only when all its tasks are complete.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use forebay_core::message::transact::Address;
@@ -193,6 +192,7 @@ impl Call {
             _ => None,
         };
         let mut context = Context {
+            tagged_table_id: None,
             options,
             namespace,
             region: request.region,
@@ -399,8 +399,10 @@ impl Call {
     fn objection(&mut self, is_valid: bool) -> Option<Step> {
         let authority = self.authority.as_deref().filter(|_| !self.is_allowed)?;
         let (context, name, right) = (&self.context, operation_name(&self.target), self.right);
-        let steps = Cell::new(0);
-        let asked = self.operation.ask(&Asker { authority, context, name, right, is_valid, steps });
+        let (steps, tagged_table_id) = Default::default();
+        let asker = Asker { authority, context, name, right, is_valid, steps, tagged_table_id };
+        let asked = self.operation.ask(&asker);
+        self.context.tagged_table_id = asker.tagged_table_id.get();
         self.is_allowed = is_valid && asked.is_ok();
         Some(match *asked.err()? {
             Objection::Denied(error, table) => {

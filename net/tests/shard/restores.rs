@@ -159,7 +159,7 @@ fn a_backup_call_gets_a_workers_result_or_an_error_that_says_why_not() {
     let mut sim = Sim::new(SimConfig::SMALL, 4);
     sim.create_table("source", None, 1);
     let (router, worker) = (sim.connect(0), sim.connect(0));
-    let call = BackupCall { table: "source".to_owned(), action: BackupAction::Window };
+    let call = BackupCall::new("source", BackupAction::Window);
     let command = AdminCommand::Backup(Box::new(call.clone()));
     let result = |sim: &mut Sim, asked| match answer(sim.wait(router, asked)) {
         AdminAnswer::Backup(result) => result.map_err(|error| error.fault),

@@ -48,6 +48,8 @@ pub(crate) struct Asker<'a> {
     pub(crate) is_valid: bool,
     /// The steps that the decisions have taken so far.
     pub(crate) steps: Cell<usize>,
+    /// The id of the first table whose tags a decision has read.
+    pub(crate) tagged_table_id: Cell<Option<u64>>,
 }
 
 /// The partition keys that a request reaches.
@@ -236,9 +238,14 @@ impl Asking<'_> {
         let record = asker.context.tables.iter().find(|it| it.name == need.table);
         match asker.authority.tags(need.table) {
             _ if need.table == "*" => Values::Absent,
-            Some(Some(tags)) if record.is_none_or(|it| it.id.0 == tags.table_id) => tags.get(key),
-            // A backup or a stream can outlast its table, whose tags are then lost.
-            Some(None) if record.is_none() && need.returns_all => Values::Unbounded,
+            Some(Some(tags)) if record.is_none_or(|it| it.id.0 == tags.table_id) => {
+                asker.tagged_table_id.update(|it| it.or(Some(tags.table_id)));
+                tags.get(key)
+            }
+            // A table's history, backups and exports outlast it, but its tags are lost.
+            Some(None) if record.is_none() && (need.returns_all || need.part.is_some()) => {
+                Values::Unbounded
+            }
             Some(None) if record.is_none() => Values::Absent,
             _ if !asker.is_valid => Values::Pending,
             _ => {

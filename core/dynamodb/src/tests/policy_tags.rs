@@ -106,6 +106,28 @@ fn an_operation_on_a_table_asks_the_system_group_for_unknown_tags() {
 }
 
 #[test]
+fn a_call_that_tags_have_allowed_names_its_table_by_id() {
+    let backup = json!({ "BackupArn": format!("{THINGS}/backup/01700000000000-0a1b2c3d") });
+    let [guard, _] = guards(Some((7, &[("owner", "a")])));
+    let script = begin(&guard, "DeleteBackup", &backup, None);
+    assert!(String::from_utf8_lossy(&script.sent().payload).contains(r#""table_id":7"#));
+}
+
+#[test]
+fn a_deny_by_tag_holds_for_the_backups_of_a_deleted_table() {
+    let condition = json!({ "StringEquals": { "aws:ResourceTag/env": "prod" } });
+    let statements = json!([
+        { "Effect": "Allow", "Action": "*", "Resource": "*" },
+        { "Effect": "Deny", "Action": "*", "Resource": "*", "Condition": condition },
+    ]);
+    let guard = directory([policy(statements), Entry::Key(app(&[]), attached())]);
+    let backup = json!({ "BackupArn": format!("{THINGS}/backup/01700000000000-0a1b2c3d") });
+    let mut script = begin(&guard, "DeleteBackup", &backup, None);
+    script.reply(0, error(ErrorCode::UnknownTable, ""));
+    assert_eq!(script.error().1, "AccessDeniedException");
+}
+
+#[test]
 fn conditions_see_the_tags_of_a_request() {
     let guard = allowing(json!({
         "StringEqualsIfExists": { "aws:RequestTag/owner": "${aws:PrincipalTag/tenant}" },

@@ -25,7 +25,16 @@ const CHECKS_MAX: usize = 16;
 
 impl Catalog {
     /// Carries out a call, or begins the backup or restore that it asks for.
-    pub async fn serve(&self, BackupCall { table, action }: BackupCall) -> Result<BackupReply> {
+    pub async fn serve(&self, call: BackupCall) -> Result<BackupReply> {
+        let BackupCall { table, action, table_id } = call;
+        let check_table = |found: &ArchivedTable| match table_id.is_none_or(|it| it == found.key.id)
+        {
+            true => Ok(()),
+            false => Err(BackupError::new(
+                BackupFault::NoBackup,
+                "the backup is of an earlier table with this name, whose tags the caller's policies cannot check",
+            )),
+        };
         let describes = matches!(action, BackupAction::Describe(_) | BackupAction::List { .. });
         let backups = match action {
             BackupAction::Window | BackupAction::Enable => return self.window(&table).await,
@@ -51,9 +60,14 @@ impl Catalog {
                 }
                 vec![begun]
             }
-            BackupAction::Describe(backup) => vec![self.backup(&table, &backup).await?],
+            BackupAction::Describe(backup) => {
+                let backup = self.backup(&table, &backup).await?;
+                check_table(&backup.table)?;
+                vec![backup]
+            }
             BackupAction::Delete(backup) => {
                 let backup = self.find_backup(&table, &backup, true).await?;
+                check_table(&backup.table)?;
                 self.check_deletable(&backup).await?;
                 self.delete(&backup).await?;
                 vec![backup]
@@ -73,7 +87,8 @@ impl Catalog {
                 on_demand_max,
                 kms_key,
             } => {
-                let mut found = self.find(&table, None, &point).await?;
+                let mut found = self.find(&table, table_id, &point).await?;
+                check_table(&found.table)?;
                 let definition = &mut found.table.definition;
                 // Reject a restore to the latest time if archiving is disabled for the table. Such a restore would
                 // silently use the old time at which the table's archiving ended.

@@ -129,7 +129,7 @@ impl Site {
     }
 
     async fn call(&self, table: &str, action: BackupAction) -> Vec<BackupInfo> {
-        self.catalog.serve(BackupCall { table: table.to_owned(), action }).await.unwrap().backups
+        self.catalog.serve(BackupCall::new(table, action)).await.unwrap().backups
     }
 
     async fn list(&self, table: &str, after: &str, limit: usize) -> Vec<String> {
@@ -333,8 +333,7 @@ fn maintenance_rebuilds_a_catalog_that_is_missing_or_wrong_and_deletes_no_backup
             .retain(|path, _| !(path.contains("/catalog/") && path.contains(&only.id)));
         assert_eq!(site.catalog.backup("orders", "only").await.unwrap(), only);
         beside(site.pump().run(), site.back_up("orders", "only")).await;
-        let by_name =
-            BackupCall { table: "orders".into(), action: BackupAction::Delete("only".into()) };
+        let by_name = BackupCall::new("orders", BackupAction::Delete("only".into()));
         assert!(site.catalog.serve(by_name).await.unwrap_err().message.contains("several backups"));
         maintain().await;
         for (table, count) in [("orders", 2), ("old-1", 600), ("", 602)] {

@@ -159,7 +159,7 @@ impl Operator {
     async fn back_up(&self) -> Result<()> {
         let own = Some((self.cluster.clone(), CLUSTER));
         let catalog = Catalog { archive: self.archive.clone(), own, only: None };
-        let call = |action| catalog.serve(BackupCall { table: TABLE.to_owned(), action });
+        let call = |action| catalog.serve(BackupCall::new(TABLE, action));
         let Some((id, _)) = self.state.borrow().backup.clone() else {
             let requested_at = self.state.borrow().now;
             let begun = call(BackupAction::Create("nightly".to_owned())).await?.backups.remove(0);

@@ -124,7 +124,7 @@ impl Owner {
     }
 
     async fn call(&self, table: &str, action: BackupAction) -> Result<String, BackupError> {
-        let reply = self.catalog.serve(BackupCall { table: table.to_owned(), action }).await?;
+        let reply = self.catalog.serve(BackupCall::new(table, action)).await?;
         Ok(reply.backups[0].id.clone())
     }
 

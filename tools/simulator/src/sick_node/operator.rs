@@ -378,7 +378,7 @@ impl Operator {
     /// The operator also does the part of the node that serves backup calls.
     async fn back_up(&self) {
         let call = async |action| {
-            let call = BackupCall { table: BACKED_UP.to_owned(), action };
+            let call = BackupCall::new(BACKED_UP, action);
             self.catalog.serve(call).await.map_err(|it| it.message)
         };
         let (archive, begun) = (&self.catalog.archive, RefCell::new(None));

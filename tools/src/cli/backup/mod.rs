@@ -114,7 +114,7 @@ impl Server {
     }
 
     async fn call(&self, table: &str, action: BackupAction) -> Result<Vec<BackupInfo>, Failure> {
-        let call = BackupCall { table: table.to_owned(), action };
+        let call = BackupCall::new(table, action);
         let reply = match self {
             Server::Here(catalog) => catalog.serve(call).await,
             Server::Nodes(cluster) => {

@@ -47,7 +47,7 @@ impl Calls<'_> {
     }
 
     pub(crate) async fn call(&self, action: BackupAction) -> Result<BackupReply, Failure> {
-        let call = Box::new(BackupCall { table: self.table.to_owned(), action });
+        let call = Box::new(BackupCall::new(self.table, action));
         match ask_leader(&self.cluster, &AdminCommand::Backup(call)).await? {
             AdminAnswer::Backup(result) => Ok(result?),
             _ => Err(unexpected()),

@@ -23,14 +23,35 @@ impl Setup {
     async fn defect(&self, backup: &Backup) -> Option<BackupDefect> {
         let catalog = Catalog { archive: self.archive.clone(), own: None, only: None };
         let action = BackupAction::Describe(backup.id.clone());
-        catalog.serve(BackupCall { table: "orders".into(), action }).await.unwrap().backups[0]
-            .defect
+        catalog.serve(BackupCall::new("orders", action)).await.unwrap().backups[0].defect
     }
 
     /// Removes the objects whose paths contain `part`, and returns them.
     fn take_objects(&self, part: &str) -> BTreeMap<String, Vec<u8>> {
         self.world.objects.contents().extract_if(.., |path, _| path.contains(part)).collect()
     }
+}
+
+#[test]
+fn a_call_for_one_table_id_reaches_no_backup_of_a_namesake() {
+    let setup = Setup::new(1);
+    setup.run(async |_| {
+        let id = setup.back_up().await.id;
+        let catalog = Catalog { archive: setup.archive.clone(), own: None, only: None };
+        let fault = async |action, table_id| {
+            let call = BackupCall { table_id: Some(table_id), ..BackupCall::new("orders", action) };
+            catalog.serve(call).await.err().map(|it| it.fault)
+        };
+        let restore = serde_json::json!({ "restore": {
+            "point": { "backup": id }, "target": "copy", "capacity": null, "enforce_capacity": false,
+        } });
+        let restore = serde_json::from_value(restore).unwrap();
+        let describe = BackupAction::Describe(id.clone());
+        for action in [restore, BackupAction::Delete(id), describe.clone()] {
+            assert_eq!(fault(action, TABLE.id + 1).await, Some(forebay_dynamodb::backup::BackupFault::NoBackup));
+        }
+        assert_eq!(fault(describe, TABLE.id).await, None);
+    });
 }
 
 #[test]
