@@ -473,6 +473,13 @@ mod tests {
     }
 
     #[test]
+    fn writes_go_on_at_half_the_speed_of_a_follower_that_is_windows_behind() {
+        let mut logs = Logs::new([200_000; 3]);
+        logs.behind[1] = 5 * WINDOW;
+        assert_eq!(logs.run(20, 150_000), 20 * 100_000);
+    }
+
+    #[test]
     fn a_follower_that_is_far_slower_slows_nobody_for_long() {
         let mut logs = Logs::new([200_000, 200_000, 10_000]);
         logs.run(10_000, 100_000);

@@ -112,7 +112,7 @@ fn put_at(world: &mut World, leader: usize, group: GroupOrdinal) -> Option<Slot>
 
 #[test]
 fn slow_followers_admit_an_indexs_entries_while_its_table_keeps_their_buffers_full() {
-    let (mut world, leader, index) = world_with_two_groups(Tenant::new(0, true));
+    let (mut world, leader, index) = world_with_two_groups(Tenant::default());
     let (table, mut pending, mut applied) = (world.nodes[leader].group, None, 0);
     for turn in 0..20_000 {
         world.now = world.now + Nanos::PER_MILLI / 4;

@@ -68,7 +68,7 @@ impl Table {
     fn new(description: Arc<TableDescription>, publisher: Option<Arc<Publisher>>) -> Table {
         let derived = derived::kind_of(&description.name);
         let has_items = derived.is_none() && description.name != HOME_TABLE;
-        let tenant = Tenant::new(derived::family_of(&description.name), derived.is_some());
+        let tenant = Tenant(derived::family_of(&description.name));
         let partitions = Vec::new();
         Table { description, derived, tenant, is_retired: false, has_items, partitions, publisher }
     }

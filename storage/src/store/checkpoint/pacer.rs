@@ -99,8 +99,7 @@ impl Pacer {
 
     /// The same for a tenant of this [priority](super::shares).
     pub(super) fn allowed_with(&self, priority: f64) -> f64 {
-        let room = if priority < 0.0 { 1.0 } else { 1.0 - self.allowed };
-        self.allowed + priority * room.clamp(0.0, OVERDRAFT_MAX)
+        self.allowed + priority * (1.0 - self.allowed).clamp(0.0, OVERDRAFT_MAX)
     }
 
     /// When [`Pacer::tick`] is due.
@@ -212,6 +211,15 @@ mod tests {
             let mean = total / released.len() as f64;
             assert!(released[1..].iter().all(|part| *part > 0.1 * mean), "at {speedup}");
         }
+    }
+
+    #[test]
+    fn a_merge_that_begins_with_a_slow_read_releases_writes_at_about_the_previous_rate() {
+        let (mut pacer, mut now) = (Pacer::default(), Nanos(0));
+        saturate(&mut pacer, &mut now, steady);
+        let released = saturate(&mut pacer, &mut now, |millis| steady(millis.saturating_sub(50)));
+        let early: f64 = released[..=50].iter().sum();
+        assert!((0.03..0.05).contains(&early), "{early}");
     }
 
     #[test]

@@ -18,7 +18,6 @@ use forebay_core::ids::Lsn;
 use forebay_core::time::Nanos;
 
 use super::pacer::{DONE_AT, HEAD_START, Pacer};
-use super::shares::PRIORITY_MIN;
 use super::{Phase, Progress};
 use crate::block::BLOCK_BYTES;
 use crate::space::GROW_BLOCKS_MIN;
@@ -105,7 +104,7 @@ impl Pacing {
             return Ok(());
         }
         let used = self.headroom_used(wal, memtable);
-        if used <= self.pacer.allowed_with(PRIORITY_MIN)
+        if used <= self.pacer.allowed()
             || self.pacer.is_within_batch
             || used <= self.pacer.allowed_with(priority())
         {
@@ -174,16 +173,15 @@ impl Pacing {
         memtable: &Memtable,
         pages: &PageStore,
     ) {
-        let holds = |it: &Pacing, priority| it.admit(|| priority, progress, wal, memtable).is_err();
-        let priorities = [PRIORITY_MIN, 0.0];
-        let was_holding = priorities.map(|it| holds(self, it));
+        let holds = |it: &Pacing| it.admit(|| 0.0, progress, wal, memtable).is_err();
+        let was_holding = holds(self);
         if now >= self.pacer.next_tick() {
             let share = progress.phase.writes_pages().then(|| self.finished_share(progress, pages));
             self.pacer.tick(share, now);
         }
-        let is_holding = priorities.map(|it| holds(self, it));
+        let is_holding = holds(self);
         work.run_again |= is_holding != was_holding;
-        if is_holding[0] {
+        if is_holding {
             work.wake_by(self.pacer.next_tick());
         }
     }
