@@ -1,41 +1,38 @@
-//! Slows a partition's writes to the rate at which an index or a stream takes them.
+//! The [`Brake`]: slows a partition's writes to the rate at which an index or a stream takes them.
 //!
-//! Each delivered record allows [`rate_factor`] further writes, so under overload the lag settles at its target.
-//! ScyllaDB delays base writes for its views in a similar way.
+//! Each acknowledged delivery sets a *pace*: the recent delivery rate, times the [`rate_factor`] of the time that the
+//! backlog needs at that rate. Under overload the lag therefore settles at its target. ScyllaDB delays base writes for
+//! its views in a similar way.
 //!
-//! The oldest record's age stays high long after the backlog has shrunk. A brake that followed only that age would empty
-//! the backlog, release itself, and let the next flood in. So it follows the time that the backlog needs at the recent
-//! delivery rate, if that is lower.
+//! A write that is ahead of the pace waits while the brake is applied. Once the lag exceeds its
+//! [limit](super::Limits::lag_micros), that write is throttled instead.
 //!
-//! Only an acknowledged delivery applies the brake, so a consumer that stands still slows nothing here. Lag is also
-//! *excused* if it arose while the consumer was throttled or unreachable, or before the pump began. The brake then acts
-//! only if the lag grows beyond that, and [`Limits`](super::Limits) bound the rest.
+//! Only an acknowledged delivery applies the brake, so a consumer that stands still makes no write wait. Lag is also
+//! *excused* if it arose while the consumer was throttled or unreachable, or before the pump began. The brake is then
+//! applied only if the lag grows beyond that.
 
 use crate::overload::rate_factor;
 
 /// The lag at which writes equal deliveries. Braking starts at two thirds of it, above the longest linger of a batch.
 const TARGET_MICROS: u64 = 1_000_000;
+/// The backlog from which its size predicts the lag. A smaller one may be a burst that the next delivery takes at once.
+const FLOOD_RECORDS: u64 = 128;
 
 /// One consumer's brake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Brake {
-    excused_micros: u64,
-    /// At the last delivery.
-    lag_micros: u64,
-    applied: Option<Applied>,
-}
-
-/// What the last delivery has allowed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Applied {
-    /// The log may grow up to this position.
-    position: u64,
+    /// The last delivery's time, the lag after it, and the excused part of that lag.
     from_micros: u64,
-    /// The brake is released then, unless a delivery renews it.
-    until_micros: u64,
+    lag_micros: u64,
+    excused_micros: u64,
+    was_impeded: bool,
     /// The recent deliveries, and the time that they took. Both sums decay.
     records: u64,
     micros: u64,
+    /// The pace: from this position on, the log may grow by so many writes, evenly within `micros`.
+    position: u64,
+    writes: u64,
+    is_applied: bool,
 }
 
 /// An acknowledged delivery.
@@ -51,43 +48,68 @@ pub(super) struct Acknowledged {
 impl Brake {
     /// `head` is the position of the log's last record.
     pub(super) fn update(&mut self, delivery: Acknowledged, head: u64, now_micros: u64) {
-        let Acknowledged { records, backlog, lag_micros, was_impeded } = delivery;
+        let (Acknowledged { records, backlog, lag_micros, was_impeded }, last) = (delivery, *self);
         // Only the growth is excused. Otherwise each change of leaders in an overload would raise the lag for good.
-        let growth = lag_micros.saturating_sub(std::mem::replace(&mut self.lag_micros, lag_micros));
-        self.excused_micros =
-            lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
-        let last = self.applied.take();
-        let is_used_up = backlog > 0 && last.is_some_and(|it| head >= it.position);
-        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS * 2 / 3 && !is_used_up {
-            return;
-        }
-        let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));
-        let recent =
-            last.map(|it| (it.records * 3 / 4 + records, it.micros * 3 / 4 + round_micros));
-        let expected_micros =
-            recent.map_or(lag_micros, |(records, micros)| backlog.saturating_mul(micros) / records);
-        let unexcused = lag_micros.min(expected_micros).saturating_sub(self.excused_micros);
-        let writes = (records as f64 * rate_factor(unexcused, TARGET_MICROS)).ceil() as u64;
-        // Commits of transactions are logged although the limit was reached.
-        let overdrawn = last.map_or(0, |it| head.saturating_sub(it.position)).min(records);
-        // Under overload a round can take seconds. A release in each round would let the lag grow without bound.
-        let hold_micros = 3 * TARGET_MICROS;
-        let (records, micros) = recent.unwrap_or_default();
-        self.applied = Some(Applied {
-            position: head + writes - overdrawn,
+        let growth = if was_impeded { lag_micros.saturating_sub(last.lag_micros) } else { 0 };
+        let excused_micros = lag_micros.min(last.excused_micros + growth);
+        // Neither an idle period nor an outage says anything about the consumer's speed.
+        let passed_micros = now_micros.saturating_sub(last.from_micros);
+        let round_micros = match last.lag_micros {
+            0 => passed_micros.min(lag_micros),
+            _ => passed_micros,
+        };
+        let kept = |sum: u64| if last.was_impeded { 0 } else { sum * 3 / 4 };
+        let (recent, micros) = (kept(last.records) + records, kept(last.micros) + round_micros);
+        // The oldest record's age rises only long after a flood has begun, and stays high long after it has ended.
+        let foresight = if backlog < FLOOD_RECORDS { 1 } else { 4 };
+        let backlog_micros = (backlog.saturating_mul(micros) / recent)
+            .saturating_sub(excused_micros)
+            .min(foresight * (lag_micros - excused_micros));
+        let allowed = if last.is_applied { last.allowed(now_micros) } else { head };
+        // A release at the first dip of the backlog would let the next flood in.
+        let is_in_use = backlog > 0 && head + records / 4 >= allowed;
+        let is_needed = match last.is_applied {
+            true => backlog_micros >= TARGET_MICROS / 3 || is_in_use,
+            false => backlog_micros >= TARGET_MICROS * 2 / 3,
+        };
+        let is_applied = is_needed && !was_impeded;
+        // The pace of a released brake matters only beyond the limit, where no lag is excused.
+        let factor =
+            rate_factor(if is_applied { backlog_micros } else { lag_micros }, TARGET_MICROS);
+        *self = Brake {
             from_micros: now_micros,
-            until_micros: now_micros + hold_micros,
-            records,
+            lag_micros,
+            excused_micros,
+            was_impeded,
+            records: recent,
             micros,
-        });
+            // Commits of transactions are logged although they are ahead of the pace.
+            position: head - head.saturating_sub(allowed).min(records),
+            writes: (recent as f64 * factor).ceil() as u64,
+            is_applied,
+        };
     }
 
-    /// Whether the record after `head` has to wait. A clock that was set back releases the brake.
+    /// The position up to which the log may have grown by now.
+    fn allowed(&self, now_micros: u64) -> u64 {
+        let micros = self.micros.max(1);
+        let passed_micros = now_micros.saturating_sub(self.from_micros).min(micros);
+        self.position + self.writes.saturating_mul(passed_micros).div_ceil(micros)
+    }
+
+    /// Whether the record after `head` would be ahead of the pace.
+    #[inline]
+    pub(super) fn is_ahead(&self, head: u64, now_micros: u64) -> bool {
+        head >= self.allowed(now_micros)
+    }
+
+    /// Whether the record after `head` has to wait. A clock that was set back releases the brake, and so does a silent
+    /// consumer. Under overload a round can take seconds, and a release in each round would let the lag grow for good.
     #[inline]
     pub(super) fn holds(&self, head: u64, now_micros: u64) -> bool {
-        self.applied.is_some_and(|it| {
-            head >= it.position && (it.from_micros..it.until_micros).contains(&now_micros)
-        })
+        self.is_applied
+            && (self.from_micros..self.from_micros + 3 * TARGET_MICROS).contains(&now_micros)
+            && self.is_ahead(head, now_micros)
     }
 }
 
@@ -107,16 +129,23 @@ mod tests {
         times: VecDeque<u64>,
         head: u64,
         now_micros: u64,
+        is_over_limit: bool,
     }
 
     impl Log {
-        /// Returns how many of the offered writes were allowed.
+        /// Offers writes evenly for a round. Returns how many were allowed.
         fn write(&mut self, offered: u64) -> u64 {
-            let is_allowed = |ahead: &u64| !self.brake.holds(self.head + ahead, self.now_micros);
-            let writes = (0..offered).take_while(is_allowed).count() as u64;
-            self.times.extend((0..writes).map(|_| self.now_micros));
-            (self.head, self.now_micros) = (self.head + writes, self.now_micros + ROUND_MICROS);
-            writes
+            let (before, began_micros) = (self.head, self.now_micros);
+            for step in 1..=offered {
+                self.now_micros = began_micros + ROUND_MICROS * step / offered;
+                let is_over_limit =
+                    self.is_over_limit && self.brake.is_ahead(self.head, self.now_micros);
+                if !is_over_limit && !self.brake.holds(self.head, self.now_micros) {
+                    self.times.push_back(self.now_micros);
+                    self.head += 1;
+                }
+            }
+            self.head - before
         }
 
         /// Returns the lag.
@@ -144,15 +173,36 @@ mod tests {
     }
 
     #[test]
-    fn after_a_flood_the_brake_stays_applied_until_the_overload_ends() {
+    fn a_flood_is_braked_before_its_records_are_old_and_the_brake_ends_with_it() {
         let mut log = Log::default();
         for round in 0..600 {
             let (writes, lag_micros) = (log.write(1_000), log.deliver(false));
-            assert!(round < 12 || writes <= 200, "{writes} writes in round {round}");
-            assert!(round < 300 || lag_micros < 2 * SECOND, "{lag_micros} µs in round {round}");
+            assert!(round < 2 || writes <= 200, "{writes} writes in round {round}");
+            assert!(lag_micros < 3 * SECOND, "{lag_micros} µs in round {round}");
         }
         (0..30).for_each(|_| _ = (log.write(40), log.deliver(false)));
-        assert_eq!(log.brake, Brake::default());
+        assert!(!log.brake.is_applied);
+    }
+
+    #[test]
+    fn a_burst_that_one_delivery_takes_applies_no_brake_even_after_a_long_linger() {
+        let mut log = Log::default();
+        for offered in [1, 1, 1, 1, 60, 1] {
+            (0..3).for_each(|_| assert_eq!(log.write(offered), offered));
+            log.deliver(false);
+            assert!(!log.brake.is_applied);
+        }
+    }
+
+    #[test]
+    fn beyond_the_limit_the_writes_of_a_throttled_consumer_get_half_its_rate() {
+        let mut log = Log::default();
+        (0..700).for_each(|_| _ = (log.write(200), log.deliver(true)));
+        log.is_over_limit = true;
+        for _ in 0..100 {
+            assert_eq!(log.write(200), 50);
+            log.deliver(true);
+        }
     }
 
     #[test]
@@ -164,7 +214,7 @@ mod tests {
             assert_eq!(log.write(90), 90);
             log.deliver(false);
         }
-        assert_eq!(log.brake, Brake::default(), "the excuse has ended with the lag");
+        assert_eq!(log.brake.excused_micros, 0, "the excuse has ended with the lag");
     }
 
     #[test]
@@ -179,7 +229,7 @@ mod tests {
             log.deliver(false);
         }
         let writes = Vec::from_iter((0..31).map(|_| log.write(200)));
-        assert_eq!((writes[1..30].iter().sum::<u64>(), writes[30]), (0, 200));
+        assert_eq!((writes[5..29].iter().sum::<u64>(), writes[30]), (0, 200));
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub struct IndexTarget {
 /// The limits of one partition's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// When a change has waited so long, writes are slowed to half the rate of deliveries.
+    /// When a change has waited so long, the writes that are ahead of the deliveries are throttled.
     pub lag_micros: u64,
     /// Beyond this backlog, writes are rejected. Another region's cursor is dropped instead.
     pub backlog_bytes: u64,

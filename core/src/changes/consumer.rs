@@ -98,15 +98,13 @@ pub(super) struct Delivery {
     pub(super) waiting_since: Option<u64>,
     /// False while `waiting_since` omits the backlog of an earlier leader.
     pub(super) is_dated: bool,
-    /// Delivered records that no write has used up.
-    pub(super) credit: u64,
     pub(super) brake: Brake,
 }
 
 impl Delivery {
     pub(super) fn new(consumer: Consumer, cursor: Place) -> Delivery {
         let brake = Brake::default();
-        Delivery { consumer, cursor, waiting_since: None, is_dated: false, credit: 0, brake }
+        Delivery { consumer, cursor, waiting_since: None, is_dated: false, brake }
     }
 }
 

@@ -19,8 +19,6 @@ use crate::table::{from_json, to_json};
 
 /// A lagging partition admits a write this often, even if nothing is delivered.
 const TRICKLE_MICROS: u64 = 100_000;
-/// Delivered records for which a lagging partition admits one write.
-const RECORDS_PER_WRITE: u64 = 2;
 
 /// The replicated state of a queue. Control records carry it, and the group stores the newest in a row of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -473,9 +471,9 @@ impl Queue {
         let limits = &self.config.base()?.limits;
         let may_trickle = now_micros >= self.changed_micros + TRICKLE_MICROS;
         let throttles = |it: &&Delivery| {
-            let (lag, is_paced) =
-                (self.lag(it, now_micros), may_trickle || it.credit >= RECORDS_PER_WRITE);
-            lag.bytes > limits.backlog_bytes || !is_paced && lag.micros >= limits.lag_micros
+            let lag = self.lag(it, now_micros);
+            let is_ahead = || !may_trickle && it.brake.is_ahead(self.head.position, now_micros);
+            lag.bytes > limits.backlog_bytes || lag.micros >= limits.lag_micros && is_ahead()
         };
         self.waiting().filter(throttles).min_by_key(|it| it.cursor.position).map(|it| it.consumer)
     }
@@ -505,9 +503,6 @@ impl Queue {
                     self.written_position = self.head.position;
                 }
                 self.changed_micros = self.head.time_micros;
-                for delivery in &mut self.deliveries {
-                    delivery.credit = delivery.credit.saturating_sub(RECORDS_PER_WRITE);
-                }
             }
             Body::Control(control) => {
                 self.state = from_json(control.state).expect("this queue made the record");
@@ -541,8 +536,7 @@ impl Queue {
             }
             if place.position > it.cursor.position {
                 self.has_unlogged_progress |= it.cursor.position < self.due;
-                // Credit from before the lag must not pay for writes during it.
-                (it.credit, it.cursor) = (place.position - it.cursor.position, place);
+                it.cursor = place;
             }
             (it.waiting_since, it.is_dated) =
                 ((place.position < self.due).then_some(next_micros), true);
@@ -565,7 +559,7 @@ impl Queue {
         self.deliveries[at].brake.update(delivery, head, now_micros);
     }
 
-    /// Whether clients' writes wait for the next delivery to a lagging consumer.
+    /// Whether clients' writes wait because they are ahead of the deliveries to a lagging consumer.
     #[inline]
     #[must_use]
     pub fn is_braked(&self, now_micros: u64) -> bool {

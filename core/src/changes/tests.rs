@@ -125,9 +125,10 @@ fn a_lag_slows_writes_and_a_full_backlog_rejects_them() {
     write(&mut queue, 31 * SECOND);
     assert!(queue.throttled_by(31 * SECOND).is_some() && queue.throttled_by(32 * SECOND).is_none());
     queue.note_delivered(Consumer::All, places[0], 0);
-    assert!(queue.throttled_by(31 * SECOND).is_none());
+    queue.update_brake(Consumer::All, 2, true, 31 * SECOND);
+    assert!(queue.throttled_by(31 * SECOND + 1).is_none());
     write(&mut queue, 31 * SECOND);
-    assert!(queue.throttled_by(31 * SECOND).is_some());
+    assert!(queue.throttled_by(31 * SECOND + 1).is_some());
 
     let last =
         (0..200).map(|_| write(&mut queue, 31 * SECOND)).max_by_key(|it| it.position).unwrap();

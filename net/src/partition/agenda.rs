@@ -25,6 +25,8 @@ pub(crate) struct Agenda {
     pub(crate) holds: Holds,
     /// The resource that has just stalled a write. None if the write waits for its group or its key instead.
     pub(crate) bottleneck: Option<Bottleneck>,
+    /// The group whose brake has last stopped a write.
+    pub(crate) braked: Option<GroupOrdinal>,
     pub(super) buffers: Buffers,
 }
 

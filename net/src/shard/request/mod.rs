@@ -211,7 +211,7 @@ impl Requests {
             ErrorCode::ShardFailed,
             "the shard's disk failed while this write was in flight; its outcome is not known",
         );
-        for request in self.waiting.drain().chain(self.controller.drain().map(|(_, it)| it)) {
+        for request in self.waiting.drain().chain(self.controller.drain().map(|it| it.request)) {
             self.fail(request, &unknown, not_started);
         }
         self.connections.unstall_all();

@@ -55,6 +55,8 @@ pub(super) enum Supply {
     Available,
     /// None: the request waits for something that is no overload, such as its client.
     Exhausted(Option<Bottleneck>),
+    /// The request's partition has a lagging index or stream. The requests behind it may be for other partitions.
+    Braked,
 }
 
 /// What the shard knows about its started writes.
@@ -336,9 +338,17 @@ impl<T> Controller<T> {
         let started_nanos = self.target_nanos / STARTED_PART + started.transit_nanos;
         while let Some(Reverse((.., lane))) = self.ready.pop() {
             let queue = self.lanes.get_mut(&lane).expect("lanes outlast a pass");
+            let mut supplied = Supply::Braked;
+            while let Some(entry) = queue.entries.pop_front_if(|it| {
+                supplied = supply(lane, &it.request);
+                supplied == Supply::Braked
+            }) {
+                queue.passed.push(entry);
+                queue.bottleneck = Some(Bottleneck::Index);
+            }
             let Some(first) = queue.entries.front() else { continue };
             let load = first.unstarted.and_then(|it| self.loads.get_mut(&it));
-            queue.bottleneck = match supply(lane, &first.request) {
+            queue.bottleneck = match supplied {
                 Supply::Exhausted(bottleneck) => bottleneck,
                 _ if lane.class.is_for_clients() && self.passed_cost >= TURN_COST => {
                     self.is_behind = true;
@@ -350,7 +360,7 @@ impl<T> Controller<T> {
                 {
                     Some(started.bottleneck)
                 }
-                Supply::Available => {
+                _ => {
                     load.into_iter().for_each(|it| it.unstarted -= 1);
                     let resumed = first.resumed.and_then(|it| self.loads.get_mut(&it));
                     resumed.into_iter().for_each(|it| it.resumed -= 1);

@@ -4,6 +4,7 @@
 use forebay_core::message::Kind;
 use forebay_core::overload::{Bottleneck, Overload};
 use forebay_core::time::Nanos;
+use forebay_storage::store::GroupOrdinal;
 
 use super::controller::{Entry, Started, Supply};
 use super::{Class, Lane};
@@ -19,8 +20,15 @@ use crate::shard::{Caller, Shard};
 /// How often a lane looks for slack or for a brake's release, if nothing else causes a turn.
 const LOOK_NANOS: u64 = 2 * Nanos::PER_MILLI;
 
-/// A request in a lane, with its [`Wait::Share`] or [`Wait::Stalled`].
-pub(in crate::shard) type Queued = (Wait, Request);
+/// A request in a lane.
+#[derive(Debug)]
+pub(in crate::shard) struct Queued {
+    /// [`Wait::Share`] or [`Wait::Stalled`].
+    wait: Wait,
+    pub(in crate::shard) request: Request,
+    /// The group whose brake has stopped the request. It does not run again while that brake holds.
+    braked: Option<GroupOrdinal>,
+}
 
 impl Groups {
     /// The resource that has no space for any of the lane's writes.
@@ -69,7 +77,8 @@ impl Requests {
         self.waiting.count(wait, &request);
         let table = caller.is_timed.then_some(caller.table);
         let (unstarted, resumed) = if has_started { (None, table) } else { (table, None) };
-        Entry { since: caller.queued_since(), unstarted, resumed, request: (wait, request) }
+        let request = Queued { wait, request, braked: None };
+        Entry { since: caller.queued_since(), unstarted, resumed, request }
     }
 
     /// Stops timing a write that waits for an election, a split or a lock, because that is no overload.
@@ -159,8 +168,8 @@ impl Shard {
         if self.requests.controller.is_idle() {
             return;
         }
-        let has_only_read = |(_, request): &Queued| matches!(request.then, Then::Run(_, None));
-        for ((wait, mut request), overload) in
+        let has_only_read = |it: &Queued| matches!(it.request.then, Then::Run(_, None));
+        for (Queued { wait, mut request, .. }, overload) in
             self.requests.controller.expire(self.groups.now, has_only_read)
         {
             self.requests.waiting.uncount(wait, &mut request);
@@ -186,25 +195,28 @@ impl Shard {
             bottleneck: if reads_most { Bottleneck::PageReads } else { Bottleneck::Follower },
             transit_nanos: groups.replication.as_deref().map_or(0, Replication::round_trip_nanos),
         };
-        controller.next(started, |lane, (_, Request { caller, .. })| match lane.class {
-            Class::Replies(_)
-                if connections.is_backlogged_router(caller.conn) && !groups.stopping =>
-            {
-                Supply::Exhausted(None)
+        controller.next(started, |lane, Queued { request: Request { caller, .. }, braked, .. }| {
+            match lane.class {
+                Class::Replies(_)
+                    if connections.is_backlogged_router(caller.conn) && !groups.stopping =>
+                {
+                    Supply::Exhausted(None)
+                }
+                Class::Read | Class::Replies(_) => Supply::Available,
+                _ if let Some(bottleneck) = groups.exhausted_for(lane) => {
+                    Supply::Exhausted(Some(bottleneck))
+                }
+                _ if braked.is_some_and(|it| groups.is_braked(it)) => Supply::Braked,
+                Class::Elastic if !groups.is_overdue(*caller) && !groups.admits_elastic(0) => {
+                    Supply::Exhausted(None)
+                }
+                _ => Supply::Available,
             }
-            Class::Read | Class::Replies(_) => Supply::Available,
-            _ if let Some(bottleneck) = groups.exhausted_for(lane) => {
-                Supply::Exhausted(Some(bottleneck))
-            }
-            Class::Elastic if !groups.is_overdue(*caller) && !groups.admits_elastic(0) => {
-                Supply::Exhausted(None)
-            }
-            _ => Supply::Available,
         })
     }
 
     /// Runs one request of a lane.
-    fn serve(&mut self, lane: Lane, (wait, mut request): Queued) {
+    fn serve(&mut self, lane: Lane, Queued { wait, mut request, .. }: Queued) {
         self.requests.waiting.uncount(wait, &mut request);
         if lane.class == Class::Read
             && self.requests.connections.is_backlogged_router(request.caller.conn)
@@ -236,12 +248,16 @@ impl Shard {
         if !wait.is_client_stall() && Wait::Stalled(lane).is_client_stall() {
             self.requests.begin_stall(caller);
         }
-        let entry = self
+        let mut entry = self
             .requests
             .entry(Wait::Stalled(lane), Request { caller, then: Then::Run(payload, progress) });
         match bottleneck {
             // The store may lack space for this group or this size only. The lane's supply covers any other lack.
             None | Some(Bottleneck::Checkpoint) => {
+                self.requests.controller.passed_over(lane, entry, bottleneck)
+            }
+            Some(Bottleneck::Index) => {
+                entry.request.braked = self.groups.agenda.braked;
                 self.requests.controller.passed_over(lane, entry, bottleneck)
             }
             Some(bottleneck) => self.requests.controller.held(lane, entry, bottleneck),

@@ -2,7 +2,7 @@
 
 use forebay_core::changes::rows::{RowKey, feed_key, queue_key};
 use forebay_core::changes::{BaseConfig, Config, Limits, QueueStatus, Record};
-use forebay_core::message::{ChangeReply, ChangeRequest, PartitionRequest};
+use forebay_core::message::{ChangeReply, ChangeRequest, LogRead, PartitionRequest};
 use forebay_core::table::{Stream, StreamView, from_json, to_json};
 use forebay_storage::store::Read;
 
@@ -84,6 +84,35 @@ impl Rig {
         let group = store.groups.ordinal(id).unwrap();
         (1..2_000).filter(|at| !matches!(store.get(group, &key(id, *at)), Read::Absent)).collect()
     }
+}
+
+#[test]
+fn a_lagging_stream_holds_the_writes_of_its_own_partition_only() {
+    let mut rig = Rig::new(5);
+    rig.table = rig.sim.create_table("halves", None, 2);
+    rig.group = rig.table.partitions[0].group.0;
+    rig.enable_stream();
+    (0..100).for_each(|number| rig.write(number, Some(20)));
+    rig.rest();
+    let mut reply = rig.ask_queue(PartitionRequest::Read { delivered: None });
+    let status: QueueStatus =
+        from_json(reply.partitions.remove(0).status.unwrap().as_bytes()).unwrap();
+    let place = Record::trusted(&reply.records[1]).place();
+    let read = LogRead {
+        group: rig.group,
+        consumer: status.consumers().next().unwrap().consumer,
+        delivered: Some((place.position, place.time_micros)),
+        was_impeded: false,
+        revision: 1,
+    };
+    rig.sim.call(rig.client, &ChangeRequest::Read(vec![read]));
+
+    let sent = Vec::from_iter((100..200).map(|number| rig.send_write(number, Some(20))));
+    rig.sim.steps(2_000);
+    let written = rig.sim.peer(rig.client).replies.len();
+    assert!((35..65).contains(&written), "{written} of 100 writes");
+    rig.rest();
+    sent.into_iter().for_each(|it| assert_eq!(rig.sim.wait(rig.client, it), Reply::Written(None)));
 }
 
 #[test]
