@@ -25,6 +25,7 @@ use crate::indexes::Shared;
 use crate::indexes::auditor::Auditor;
 use crate::process::{Host, Process, unix_micros};
 use crate::shell::Host as HostId;
+use crate::upgrade::Upgrade;
 use crate::world::World;
 use crate::{Options, roles};
 
@@ -61,7 +62,10 @@ pub(super) struct Slowdowns {
     /// By node. Each node gets a device of its own.
     pub(super) devices: [u64; 3],
     pub(super) shards: [u64; 3],
+    /// The indexers share one core, so that their capacity does not depend on where the leaders are.
     pub(super) indexers: u64,
+    /// A further factor for the indexers' work on rows, but not for their turns.
+    pub(super) index_rows: u64,
     pub(super) routers: u64,
     /// MemDS and GAC, and the main application if it shares their cores.
     pub(super) others: u64,
@@ -197,7 +201,10 @@ fn router(role: usize, seed: u64, metrics: Arc<RouterMetrics>) -> Router {
 impl Bench {
     /// Returns when both tables exist.
     pub(super) fn start(seed: u64, site: Site) -> Bench {
-        let options = Options { routers: true, indexes: true, ..Options::new(seed, 3) };
+        // Some seeds begin at an old cluster version, which nothing here would upgrade.
+        let options = |seed| Options { routers: true, indexes: true, ..Options::new(seed, 3) };
+        let mut candidates = (seed..).step_by(1_000).map(options);
+        let options = candidates.find(|it| Upgrade::draw(it).is_none()).expect("most begin new");
         let (mut world, device) = (World::scripted(&options, 0, Vec::new(), 0), Device::new(1));
         let auditor = world.roles.len() - 1;
         let shared_cores = site.shared_cores.map(Cores::new);
@@ -301,8 +308,14 @@ impl Bench {
         for (role, cores, metrics) in self.routers.clone() {
             threads.push((nodes + role, Work::Router(metrics), cores, slowdowns.routers));
         }
+        let indexers_core = cores();
         for role in self.world.indexers() {
-            threads.push((nodes + role, Work::Indexer, cores(), slowdowns.indexers));
+            threads.push((
+                nodes + role,
+                Work::Indexer(slowdowns.index_rows),
+                indexers_core.clone(),
+                slowdowns.indexers,
+            ));
         }
         threads.extend(
             MEMDS_AND_GAC.map(|role| (nodes + role, Work::Messages, cores(), slowdowns.others)),

@@ -84,7 +84,8 @@ impl Cores {
 pub(super) enum Work {
     Shard(Arc<ShardMetrics>),
     Router(Arc<RouterMetrics>),
-    Indexer,
+    /// An indexer whose rows take so many times longer than its other work suggests.
+    Indexer(u64),
     /// The machine adds up its own nanoseconds.
     Counted(Rc<Cell<u64>>),
     /// MemDS and GAC servers.
@@ -107,7 +108,7 @@ impl Work {
                     + puts * ROUTER_PUT_NANOS
                     + (sum(&metrics.requests) - puts) * ROUTER_OTHER_NANOS
             }
-            Work::Indexer => received_bytes * INDEXER_BYTE_NANOS,
+            Work::Indexer(factor) => received_bytes * INDEXER_BYTE_NANOS * factor,
             Work::Counted(nanos) => nanos.get(),
             Work::Messages => 0,
         }

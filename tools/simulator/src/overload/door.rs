@@ -8,7 +8,14 @@ use super::scenario::{Disturbance, Run, Scenario, seed};
 /// Gets through one router, on CPUs of the measured speed. Gets are cheap to simulate.
 const READS: Scenario = Scenario {
     site: Site { routers: 1, ..Scenario::PRODUCTION.site },
-    slowdowns: Slowdowns { devices: [1; 3], shards: [1; 3], indexers: 1, routers: 1, others: 1 },
+    slowdowns: Slowdowns {
+        devices: [1; 3],
+        shards: [1; 3],
+        indexers: 1,
+        index_rows: 1,
+        routers: 1,
+        others: 1,
+    },
     operation: Operation::Get,
     items: 200,
     has_index: false,

@@ -17,7 +17,8 @@ const OTHER_ITEMS: u64 = 200;
 const NEIGHBOUR_GETS_PER_SECOND: u64 = 50;
 const NEIGHBOUR_PUTS_PER_SECOND: u64 = 20;
 const CALM_PERCENT: u64 = 40;
-const CALM_SECONDS: u64 = 6;
+/// Long enough for several checkpoints, which decide the calm p99.
+const CALM_SECONDS: u64 = 12;
 const PEAK_SECONDS: u64 = 8;
 const PEAK_IN_FLIGHT: u64 = 256;
 
@@ -43,6 +44,7 @@ impl Scenario {
             devices: [1; 3],
             shards: [25; 3],
             indexers: 10,
+            index_rows: 1,
             routers: 10,
             others: 10,
         },
