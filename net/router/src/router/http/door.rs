@@ -105,6 +105,8 @@ pub(in crate::router) struct Door {
     /// The queues that are not empty, by table, and the order of their next turns.
     tables: IdMap<u64, Queue>,
     round: VecDeque<u64>,
+    /// The memory of the queue that emptied last, so that a lone request allocates none.
+    spare: VecDeque<(Nanos, ConnId)>,
     strangers_queue: Queue,
     polls: u64,
     /// The strangers, with the dismissed ones whose connections have not closed yet.
@@ -182,7 +184,7 @@ impl Door {
             None => &mut self.strangers_queue,
             Some(table) => self.tables.entry(table).or_insert_with(|| {
                 self.round.push_back(table);
-                Queue::default()
+                Queue { waiting: std::mem::take(&mut self.spare), ..Queue::default() }
             }),
         };
         queue.waiting.push_back((now, conn));
@@ -229,7 +231,7 @@ impl Door {
         let queue = self.tables.get_mut(&table).expect("the round has only tables with queues");
         let pass = queue.pop(now);
         match queue.waiting.is_empty() {
-            true => _ = self.tables.remove(&table),
+            true => self.spare = self.tables.remove(&table).expect("it was just used").waiting,
             false => self.round.push_back(table),
         }
         pass
