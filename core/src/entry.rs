@@ -41,13 +41,17 @@ pub const QUEUED: u8 = 15;
 /// Kind byte of an entry with a retry record. Since cluster version 16.
 pub const WITH_RETRY_RECORD: u8 = 16;
 
-/// The bit in a message's `key_bytes` that marks a delete.
+/// The bit that marks a delete in a message between members. The bit is set in the entry's first two bytes, which hold
+/// the key's length (`key_bytes`).
 const DELETES: u16 = 1 << 15;
-/// The value that replaces `key_bytes` before a compound entry in a message.
+/// The first two bytes of a compound entry in a message between members. A put or a delete has its key's length in
+/// these bytes.
 const COMPOUND_HEAD: u16 = u16::MAX;
-/// The value that replaces `key_bytes` before a queued entry in a message.
+/// The first two bytes of a queued entry in a message between members. A put or a delete has its key's length in these
+/// bytes.
 const QUEUED_HEAD: u16 = u16::MAX - 1;
-/// The value that replaces `key_bytes` before a retry record in a message.
+/// The two bytes that introduce a retry record in a message between members. A put or a delete has its key's length in
+/// these bytes.
 const RETRY_RECORD_HEAD: u16 = u16::MAX - 2;
 
 const _: () = assert!(ENCODED_KEY_BYTES_MAX < (RETRY_RECORD_HEAD & !DELETES) as usize);
@@ -129,7 +133,8 @@ impl<'a> Entry<'a> {
         self.encode(|_, parts| parts.iter().map(|part| part.len()).sum())
     }
 
-    /// Decodes a WAL record's payload; None if it is not a valid entry, or [has a retry record](LoggedEntry::decode).
+    /// Decodes the payload of a WAL record. None if the payload is not a valid entry. Also None if the entry has a
+    /// retry record, because only [`LoggedEntry::decode`] decodes such entries.
     #[inline]
     #[must_use]
     pub fn decode(kind_byte: u8, payload: &'a [u8]) -> Option<Entry<'a>> {
@@ -152,7 +157,7 @@ impl<'a> Entry<'a> {
         fits.then_some(Entry::Write(Write { key, item }))
     }
 
-    /// Appends the entry in the encoding of messages.
+    /// Appends the entry to `to`, in the encoding for messages between members.
     #[inline]
     pub fn append_to_message(self, to: &mut Vec<u8>) {
         match self {
@@ -234,7 +239,8 @@ impl<'a> LoggedEntry<'a> {
         Some(LoggedEntry { retry_record: Some(retry_record), entry })
     }
 
-    /// Appends the retry record, if there is one, and the entry in the encoding of messages.
+    /// Appends the retry record, if there is one, and then the entry to `to`, in the encoding for messages between
+    /// members.
     #[inline]
     pub fn append_to_message(self, to: &mut Vec<u8>) {
         if let Some(retry_record) = self.retry_record {

@@ -10,8 +10,9 @@
 //! the stale entry fails with an unknown table, or with a key that does not fit the schema. In both cases nothing was
 //! written, so the call looks up its tables again without the cache, and starts over.
 //!
-//! A key's rights are checked when the request is parsed. Policies can depend on the key schema, so they are evaluated
-//! after the operation has made its first requests, and before those are sent.
+//! Authorization has two stages. The rights of the request's access key are checked when the request is parsed.
+//! Policies are evaluated later, because they can depend on a table's key schema. That evaluation happens after the
+//! operation has built its first native requests, and before the router sends them.
 //!
 //! *Invariant*: a call responds only when all its tasks are complete.
 
@@ -32,7 +33,7 @@ use crate::native::{NativeReply, NativeRequest};
 use crate::operations::{self, Asker, Context, IndexTable, Next, Objection, Operation};
 use crate::sts;
 
-/// How a router serves the API.
+/// The options that control how a router serves the DynamoDB API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// Whether requests may contain `SSESpecification`, and table descriptions report it. True if the drives of all
@@ -45,17 +46,17 @@ pub struct Options {
     /// Whether to behave like DynamoDB Local: `GET /` gets status 400, and a table with indexes may define unused
     /// attributes.
     pub is_like_local: bool,
-    /// Whether each access key and region has its own tables.
+    /// Whether each combination of access key and region has its own, separate set of tables.
     pub separates_tables: bool,
     /// Whether the capacity that CreateTable and UpdateTable declare is enforced.
     pub enforce_capacity: bool,
     /// Whether every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
     pub consistent_indexes: bool,
-    /// The policy that binds unsigned requests. Only `dev --policy` sets this.
+    /// The policy against which unsigned requests are authorized. Only `forebay dev --policy` sets this option.
     pub policy: Option<&'static Arc<Policy>>,
 }
 
-/// Work for the router.
+/// A piece of work that a call asks the router to perform.
 #[derive(Clone, Debug)]
 pub enum Task {
     /// Look up a table by name.
@@ -65,7 +66,7 @@ pub enum Task {
         /// Whether the router must bypass its cache, and wait for the response of the metadata service (MemDS).
         is_fresh: bool,
     },
-    /// Route a native request to its partition's shard.
+    /// Send a request of Forebay's native protocol to the shard that serves the request's partition.
     Send(NativeRequest),
     /// Wait for this many nanoseconds.
     Sleep(u64),
@@ -80,14 +81,17 @@ pub enum Task {
     },
 }
 
-/// The result of [`Task::Locate`]: all that a transaction needs from the router before it begins.
+/// The result of [`Task::Locate`]: the information that a transaction needs from the router before the transaction
+/// begins.
 #[derive(Clone, Debug)]
 pub struct Placement {
-    /// For each key, the group of its partition, if its route is cached.
+    /// For each requested key, the id of the group that stores the key's partition. None if the router has not cached
+    /// the key's route.
     pub partitions: Vec<Option<u64>>,
     /// The wall clock, in microseconds since 1970.
     pub unix_micros: u64,
-    /// A random number from a seed that no other thread or process has.
+    /// A random number. The seed of its generator is unique to the router's thread, so other threads and processes draw
+    /// different numbers.
     pub random: u64,
 }
 
@@ -96,11 +100,12 @@ pub struct Placement {
 pub enum Completion {
     /// The table that was looked up.
     Table(Arc<TableRecord>),
-    /// A table with indexes that was looked up, and the keys of those indexes.
+    /// The result of looking up a table that has indexes: the table, and the keys of its indexes.
     Indexed(Arc<TableRecord>, Arc<[IndexKey]>),
-    /// A derived table that was looked up, and the index or stream that it holds.
+    /// The result of looking up a derived table, which is an internal table that holds an index or streams: the table,
+    /// and a description of what it holds.
     Derived(Arc<TableRecord>, Arc<Derived>),
-    /// The reply to a request, or the error of a lookup.
+    /// The reply to a native request, or the error of a failed table lookup.
     Reply(NativeReply),
     /// A [`Task::Sleep`] has ended.
     Slept,
@@ -138,17 +143,20 @@ pub struct Call {
     /// The fault to inject into this call. Only `dev` injects faults.
     pub(crate) injection: Option<Box<Injection>>,
     invocation: Option<Invocation>,
-    /// The policies that decide on the call. None if the key's rights have sufficed.
+    /// The policies that allow or deny the call. None if no policy has to be evaluated, because the rights of the
+    /// access key alone have decided, or because the request is unsigned and no policy applies.
     authority: Option<Box<Authority>>,
-    /// Whether the policies have allowed the call on the tables that were last resolved.
+    /// Whether the policies have already allowed the call. The flag is reset whenever the call looks up its tables
+    /// again, because the tables may have changed.
     is_allowed: bool,
     /// The table whose description the call awaits, because the policies need its tags.
     describing: Option<String>,
 }
 
 impl Call {
-    /// Parses and validates a request without checking its signature. The error is the response to an invalid request,
-    /// or to a call of STS.
+    /// Parses and validates a request without checking its signature. `Err` holds a finished HTTP response for the
+    /// router to send: either the error for an invalid request, or the result of a call of the Security Token Service
+    /// (STS), which this function executes itself.
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
         if sts::is_call(&request) {
             let (caller, origin) = (Caller::of_dev(&request, None), Origin::of_dev(&request));
@@ -161,8 +169,8 @@ impl Call {
         Call::parse(request, options, namespace, caller).map_err(|error| namespace.hide(error))
     }
 
-    /// Parses and validates a request that this caller has signed. The call runs only if the caller's rights or
-    /// policies allow it.
+    /// Parses and validates a request that `caller` has signed. The call runs only if the caller's rights or policies
+    /// allow it.
     pub fn signed<'c>(
         request: Request,
         options: Options,
@@ -211,7 +219,7 @@ impl Call {
             let has_policies =
                 !key.is_plain() || needed.iter().any(|it| caller.has_resource_policy(it.1));
             let forbidden = needed.iter().find(|(right, table)| !key.rights.allow(*right, table));
-            // An operation that fails to name its tables is denied.
+            // An operation that needs a right but names no table is denied, because the right cannot be checked.
             if forbidden.is_some() && !has_policies
                 || right.is_some() && operation.resources().is_empty()
             {
@@ -222,7 +230,8 @@ impl Call {
                 let error = Error::new(Exception::AccessDenied, message);
                 return Err(error.denial(Some(&key.name), &request.target, table));
             }
-            // A new resource policy must not lock its author out.
+            // PutResourcePolicy needs the caller's policy context even if no policy applies yet. The operation uses the
+            // context to check that the new policy would not forbid the caller to change the policy again.
             if has_policies
                 || right == Some(Right::Admin) && request.target.ends_with(".PutResourcePolicy")
             {
@@ -248,7 +257,8 @@ impl Call {
         })
     }
 
-    /// The [name](Caller::name) of the key or session that signed the request, if the operation needs the admin right.
+    /// The [name](Caller::name) of the access key or session that signed the request. None if the operation does not
+    /// need the admin right, or if the call has no caller.
     #[must_use]
     pub fn administrator(&self) -> Option<&str> {
         self.administrator.as_deref()
@@ -299,24 +309,27 @@ impl Call {
         self.context.monotonic = now;
     }
 
-    /// Whether the call must go on after its client has disconnected, because it may hold locks.
+    /// Whether the router must run the call to its end even if the client has disconnected. That is the case if the
+    /// call may hold transaction locks.
     #[must_use]
     pub fn must_finish(&self) -> bool {
         self.operation.must_finish()
     }
 
-    /// Whether the call still waits for its injected latency, and so has had no effect.
+    /// Whether the call is still waiting out a delay that fault injection has added. Such a call has had no effect yet.
     #[must_use]
     pub fn is_delayed(&self) -> bool {
         self.injection.as_ref().is_some_and(|it| it.delay_nanos > 0)
     }
 
-    /// Takes the fire-and-forget requests that the last step has left. The call does not get their replies.
+    /// Takes the fire-and-forget requests that the call's last step has produced. The router sends these requests, but
+    /// does not pass their replies to the call.
     pub fn take_afterwards(&mut self) -> Vec<NativeRequest> {
         self.operation.take_afterwards()
     }
 
-    /// Takes the result of the task with this index in the last [`Step::Submit`].
+    /// Passes the result of a task to the call, and returns the call's next step. `index` is the task's position in the
+    /// last [`Step::Submit`].
     ///
     /// # Panics
     /// If no such task is outstanding.

@@ -53,7 +53,7 @@ pub(crate) enum Exception {
     GlobalTableNotFound,
     ExpiredIterator,
     TrimmedDataAccess,
-    /// A write's outcome is unknown, or the fault is the server's.
+    /// The outcome of a write is unknown, or the server itself has failed.
     InternalServerError,
     /// The request had no effect, and a retry may succeed.
     ServiceUnavailable,
@@ -128,7 +128,7 @@ impl Error {
         Error::new(Exception::ResourceNotFound, "Requested resource not found")
     }
 
-    /// The `Code` that stands for the error when it concerns one member of a batch or a transaction.
+    /// The value of the `Code` field that reports this error for a single request within a batch or a transaction.
     pub(crate) fn code(&self) -> String {
         match self.exception {
             Exception::Validation | Exception::Serialization => "ValidationError".to_owned(),
@@ -139,8 +139,8 @@ impl Error {
         }
     }
 
-    /// Encodes the error as the JSON object for one member of a batch or a transaction: a `BatchStatementError` or a
-    /// `CancellationReason`.
+    /// Encodes the error as the JSON object that reports the failure of a single request within a batch or a
+    /// transaction: a `BatchStatementError` or a `CancellationReason`.
     pub(crate) fn to_member_error(&self) -> ObjectWriter {
         let mut object = ObjectWriter::new();
         object.string("Code", &self.code());
@@ -163,7 +163,7 @@ impl Error {
     pub(crate) fn response(&self) -> Response {
         let mut body = ObjectWriter::new();
         body.string("__type", &self.exception.type_name());
-        // DynamoDB spells the member `Message`, with a capital, for these exceptions.
+        // For these exceptions, DynamoDB names the JSON field `Message` instead of `message`.
         let is_capital = matches!(
             self.exception,
             Exception::Serialization

@@ -12,22 +12,24 @@ use crate::entry::Write;
 use crate::global::{Content, Version, Versioned, item_of};
 use crate::planted::{self, Bug};
 
-/// The factor by which the archive's backlog budget is divided when the disk is full. The same reduced budget always
-/// limits the change queue's rows that the archive shares with other consumers, and so keeps from being trimmed. Beyond
-/// that limit, the archive gets rows of its own.
+/// The divisor that reduces a consumer's backlog budget while the disk is full. The archive's reduced budget has a
+/// second use, even if the disk is not full. The archive can read its records from the change queue's rows, and those
+/// rows cannot be trimmed until the archive has them. Once such rows exceed the reduced budget, further records for the
+/// archive are stored in separate rows.
 pub const FULL_DISK_BUDGET_PART: u64 = 16;
 
 /// Why a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A client, a delivery to a derived table, or a restore has requested the write.
+    /// The write was requested by a client, by the delivery of a base table's change to an index or stream table, or by
+    /// a restore.
     Client,
-    /// A sweep for expired rows deletes the row.
+    /// The write is a delete by the background scan for expired rows.
     Expiry,
     /// Another region has sent the write, as a versioned value.
     Remote,
-    /// The write belongs to a transaction that has committed, and that still holds the key's lock. The value is the
-    /// commit time.
+    /// The write belongs to a transaction that has committed, and that still holds the key's lock. The field is the
+    /// transaction's commit time.
     Commit(u64),
 }
 
@@ -38,18 +40,20 @@ pub enum QueuePhase {
     /// The leader has not read the queue's rows yet.
     #[default]
     Unloaded,
-    /// The partition has no configuration of its consumers.
+    /// The partition has not been told which indexes, stream and regions consume its change queue.
     Unconfigured {
         /// The position up to which the change queue is trimmed. If the queue has later records, `forebay recover` has
         /// left them in place.
         trimmed: Place,
         /// The last record that `forebay recover` has left in the queue.
         tail: Tail,
-        /// Whether writes must wait for the configuration, because the partition was recovered. A write without the
-        /// configuration would never reach the stream or the other regions.
+        /// Whether writes must wait until the partition has the configuration of its consumers. True for a partition
+        /// that `forebay recover` has rebuilt. Without the configuration, a write would never reach the stream or the
+        /// other regions.
         is_held: bool,
     },
-    /// The partition is a split's child that has not found its parent's configuration yet. It accepts no writes.
+    /// The partition was created by a split, and has not yet obtained the configuration of the consumers from its
+    /// parent partition. It accepts no writes until then.
     Heir,
     /// The partition has a configuration of its consumers, and records writes for them.
     Running(Box<Queue>),
@@ -64,7 +68,7 @@ pub struct RecordBuffers {
     reduced: Reduced,
 }
 
-/// A write, with what the leader has looked up for its record.
+/// A write, together with the information that the leader needs to build the write's change record.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderWrite<'a> {
     /// The key and the new item.
@@ -126,8 +130,8 @@ impl ChangeLog {
         self.base().is_some_and(BaseConfig::queues_changes)
     }
 
-    /// Builds the log record that applies the write, and that also stores the write for all consumers of the change
-    /// log. None if no consumer needs the write.
+    /// Builds the record that the leader proposes for a write. The record both applies the write and stores it for all
+    /// consumers of the change log. None if no consumer needs the write.
     #[inline]
     pub fn record_of<'a>(
         &self,

@@ -66,15 +66,15 @@ pub fn state_key(group: GroupId) -> RowKey {
     key(group, STATE, 0)
 }
 
-/// The key of the row that closes a deleted table's partition to clients. It follows the key of the change feed's
-/// state. Since cluster version 13.
+/// The key of the row whose presence marks a partition of a deleted table as closed to clients. The key comes directly
+/// after the key of the change feed's state. Since cluster version 13.
 #[must_use]
 pub fn retired_key(group: GroupId) -> RowKey {
     key(group, STATE, 1)
 }
 
-/// The key of the row that describes a partition's last forced recovery. It is in the same tree as the change feed's
-/// state. Since cluster version 15.
+/// The key of the row that describes a partition's last forced recovery. The key is in the same key range as the change
+/// feed's state. Since cluster version 15.
 #[must_use]
 pub fn seal_key(group: GroupId) -> RowKey {
     key(group, STATE, 2)
@@ -109,7 +109,9 @@ pub fn queue_state_key(group: GroupId) -> RowKey {
     key(group, QUEUE_STATE, 0)
 }
 
-/// The key of the [`Findings`](changes::check::Findings) about the table `target`. Since cluster version 14.
+/// The key of the row with the [`Findings`](changes::check::Findings) of a verification, which compares this partition
+/// with an index or with another region. `target` is the id of the index's table, or of the other region's table. Since
+/// cluster version 14.
 #[must_use]
 pub fn check_key(group: GroupId, target: u64) -> RowKey {
     key(group, CONFIG, (1 << 63) | target)
@@ -127,7 +129,7 @@ pub enum TransactionRow {
     /// The row with the partition's *floor*, which is a time. The partition commits no transaction attempt that began
     /// at or before its floor.
     Floor,
-    /// The row of a transaction attempt: a lock, or an unfinished commit. The value is the row's position among the
+    /// The row of a transaction attempt: a lock, or an unfinished commit. The field is the row's position among the
     /// partition's attempt rows.
     Attempt(u64),
     /// The receipt that proves the commit of the transaction with this request token.
@@ -159,7 +161,7 @@ pub fn transaction_row(key: &[u8]) -> Option<TransactionRow> {
     }
 }
 
-/// The bounds of the rows that a new leader loads into its [`Locks`](crate::transaction::Locks).
+/// The key range of the reserved rows that a new leader loads into its [`Locks`](crate::transaction::Locks).
 #[must_use]
 pub fn lock_bounds(group: GroupId) -> (RowKey, RowKey) {
     (key(group, FLOOR, 0), key(group, RECEIPTS, 0))
@@ -175,7 +177,8 @@ pub enum Compound<'a> {
 }
 
 impl<'a> Compound<'a> {
-    /// Reconstructs an entry from the key and the value of its first row.
+    /// Reconstructs a compound log entry from the first row that the entry has written. That row's value is the entry's
+    /// record, and its key tells whether the record belongs to the change queue or the change feed.
     #[inline]
     #[must_use]
     pub fn entry_of(key: &[u8], record: &'a [u8]) -> Entry<'a> {

@@ -11,19 +11,20 @@
 //! A compiled expression consists of a few flat tables, and has no recursive type. So no request can make the server
 //! recurse, and the server evaluates the expression in place, without rebuilding it on the heap.
 //!
-//! * [`Condition`]: a jump program of tests; it runs forward only, so it always ends.
-//! * [`Update`]: actions sorted by target path; every read sees the item before the update.
-//! * [`Projection`]: paths sorted, so that one walk over the item finds them all.
-//! * [`SortKeyCondition`]: a range of sort keys, for Query.
+//! - [`Condition`]: a program of tests and jumps. All jumps go forward, so the program always ends.
+//! - [`Update`]: a list of actions, sorted by the path that they change. Every operand is read from the item as it was
+//!   before the update.
+//! - [`Projection`]: a list of paths, sorted so that one walk over the item finds them all.
+//! - [`SortKeyCondition`]: a range of sort keys, for Query.
 //!
 //! The semantics are DynamoDB's, taken from its developer guide ("Expressions" and "Comparison
 //! operator and function reference") and, where the guide is silent, from the behaviour that
 //! clients see of the service. Two decisions worth knowing:
 //!
-//! * `size` of a string is its length in UTF-16 units, as the service counts ("é𝄞" has 3), though
-//!   items, keys and names are measured in UTF-8 bytes.
-//! * `size` of a type without one (number, Boolean, null) counts as a missing operand: every
-//!   comparison with it is false, except `<>`.
+//! - `size` of a string is its length in UTF-16 code units, as in DynamoDB ("é𝄞" has 3). Items, keys and names are
+//!   measured in UTF-8 bytes instead.
+//! - `size` of a number, a Boolean or a null is undefined, and counts as a missing operand. Every comparison with a
+//!   missing operand is false, except `<>`.
 //!
 //! The text grammar, with its `#name` and `:value` placeholders and its 4 KB limit, is in `forebay-dynamodb`. Its
 //! parser calls the same [`builder`] as Rust clients do.
@@ -58,7 +59,8 @@ pub const IN_CHOICES_MAX: usize = 100;
 /// The most elements in a document path. DynamoDB allows 31 dereferences after the first name.
 pub const PATH_STEPS_MAX: usize = 32;
 
-// Indices and jump targets are u16, with two targets reserved for the outcomes.
+// A compiled expression stores table indices and jump targets as u16. The two highest jump targets are reserved for a
+// condition's outcomes, `ACCEPT` and `REJECT`.
 const _: () = assert!(OPERANDS_MAX < u16::MAX as usize);
 const _: () = assert!(limits::EXPRESSION_NODES_MAX < condition::REJECT as usize);
 const _: () = assert!(limits::EXPRESSION_VALUE_BYTES_MAX < u32::MAX as usize);

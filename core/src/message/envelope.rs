@@ -1,7 +1,8 @@
 //! [`Envelope`]: the optional metadata that a frame carries in addition to a request or a reply.
 //!
-//! A frame's header has one bit for each field that is present. The fields' values follow the frame's payload, in the
-//! order of their bits and without padding. Integers are little-endian. A *string* is a `u32` length and so many bytes.
+//! A frame's header has one bit for each envelope field, which is set if the field is present. The fields' values
+//! follow the frame's payload, in the order of their bits and without padding. Integers are little-endian. A *string*
+//! is a `u32` length, followed by that number of bytes.
 //!
 //! | bit | bytes | field | in |
 //! |---|---|---|---|
@@ -21,9 +22,10 @@
 //! | 13 | 1 + 2 | the error's [`Overload`]: its bottleneck and its rate | a reply |
 //! | 14 | 2 | `queued_millis` | a request |
 //!
-//! **Adding a field.** Take the lowest unused bit. A reader ignores the bits that it does not know, and their values
-//! come after all that it knows. So a hint needs no new agreement. A field that the
-//! receiver must not ignore needs a cluster version.
+//! **Adding a field.** Take the lowest unused bit. An older reader ignores the bits that it does not know. It can still
+//! decode the other fields, because the values of unknown fields come after all known ones. So a field that is only a
+//! hint can be sent to any peer that reads envelopes. A field that the receiver must not ignore needs a new cluster
+//! version.
 //!
 //! Older releases do not read envelopes. For such a peer, the [`Encoding`] is `Released`, and the sender converts the
 //! same information to [older forms](super::compat).
@@ -60,7 +62,8 @@ pub enum Encoding {
     /// encoding until the handshake has shown that the peer reads envelopes.
     #[default]
     Released,
-    /// The fields of this module, once the handshake has shown that the peer reads them.
+    /// The envelope is sent as the fields that this module defines. A connection uses this encoding once the handshake
+    /// has shown that the peer reads those fields.
     Fields,
 }
 
@@ -87,7 +90,8 @@ impl<'a> Tag<'a> {
     /// The longest identity in a tag, in bytes. It equals the length limit of a DNS name.
     const IDENTITY_BYTES_MAX: usize = 253;
 
-    /// Validates a tag from a peer.
+    /// Parses a tag that a peer has sent. None unless the bytes are UTF-8, and begin with an identity within the length
+    /// limit, followed by a space.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Tag<'a>> {
         let text = str::from_utf8(bytes).ok()?;
         (text.find(' ')? <= Tag::IDENTITY_BYTES_MAX).then_some(Tag(text))
@@ -99,7 +103,7 @@ impl<'a> Tag<'a> {
         self.0.split_once(' ').map_or(self.0, |(identity, _)| identity)
     }
 
-    /// The client's address, or an empty string.
+    /// The client's network address. Empty if the router does not know the address.
     #[must_use]
     pub fn source(self) -> &'a str {
         self.0.split_once(' ').map_or("", |(_, source)| source)
@@ -127,18 +131,18 @@ pub struct Envelope<'a> {
     /// Whether the server has seen the client's offer to use [`Encoding::Fields`] on this connection. Only the reply
     /// with a node's description has this flag.
     pub accepts_offer: bool,
-    /// The identity of a router's Put, Delete or Update, by which the leader recognises a retry, and the only leader
-    /// term in which the write may be executed.
+    /// Identifies a Put, Delete or Update that a router sends, so that the leader can recognise a retry of the write.
+    /// The stamp also names the only leader term in which the write may be executed.
     pub stamp: Option<Stamp>,
-    /// How much a Query or Scan may read for one page. The reply to a request with a budget has `bytes_read`, and never
-    /// reports the replica's lag.
+    /// The limit on how much a Query or Scan may read for one page. If a request has a budget, its reply has the field
+    /// `bytes_read`, and never reports the replica's lag.
     pub budget: Option<PageBudget>,
     /// The client on whose behalf a router sends the request. Present if the request is audited, or if the client's
     /// rights may be restricted.
     pub tag: Option<Tag<'a>>,
-    /// The capacity that the request has consumed of its table.
+    /// The capacity units that the request has consumed on its table.
     pub consumed: Option<Units>,
-    /// The item bytes that were read for a page with a budget.
+    /// The bytes of items that a Query or Scan has read for this page. Present only if the request had a `budget`.
     pub bytes_read: Option<u64>,
     /// The capacity consumed on indexes, as JSON: a write's [`IndexUnits`](super::IndexUnits), or the
     /// [`StepIndexUnits`](super::StepIndexUnits) of a transaction's step. None if no index has changed.
@@ -149,7 +153,8 @@ pub struct Envelope<'a> {
     /// The cause and the details of an [`ErrorReply`](super::ErrorReply), of a transaction's rejected step, or of a
     /// refused admin command.
     pub error: Option<ErrorDetail<&'a str>>,
-    /// How long a sheddable request has waited at its router. A shard deducts that from the time that it may queue.
+    /// How long the request has already waited in its router's queue, if the request may be refused under overload
+    /// (`is_sheddable`). The shard counts this time as part of the request's queueing delay.
     pub queued_millis: u16,
 }
 
@@ -171,7 +176,7 @@ impl<'a> Envelope<'a> {
         queued_millis: 0,
     };
 
-    /// The envelope of an error.
+    /// The envelope for an error reply. Its only field is the error's cause and details.
     #[must_use]
     pub fn of_error(detail: ErrorDetail<&'a str>) -> Envelope<'a> {
         Envelope { error: Some(detail), ..Envelope::EMPTY }
@@ -183,7 +188,8 @@ impl<'a> Envelope<'a> {
         self.error.map_or(ErrorCause::Other, |it| it.cause)
     }
 
-    /// Whether a request of this kind may have these fields.
+    /// Whether a request of the given `kind` is allowed to carry this envelope's fields. For example, only a Put,
+    /// Delete or Update may have a `stamp`.
     #[inline]
     #[must_use]
     pub fn suits(&self, kind: Kind) -> bool {
@@ -272,7 +278,7 @@ impl<'a> Envelope<'a> {
         if has(STAMP) {
             envelope.stamp = Some(Stamp::from_bytes(take(rest)?));
         }
-        // Fast path: most requests have no field from `BUDGET` on.
+        // Fast path: most requests have neither the `BUDGET` field nor a field with a higher bit.
         if fields < BUDGET {
             return Some(envelope);
         }
@@ -336,7 +342,8 @@ fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     rest.split_off(..length as usize)
 }
 
-/// A copy of an [`Envelope`] that outlives its frame. It allocates only if a field has a value.
+/// An owned copy of an [`Envelope`], which can outlive the frame that it came from. The copy allocates memory only if
+/// the envelope has a field other than a flag.
 #[derive(Clone, Debug, Default)]
 pub struct OwnedEnvelope {
     fields: u32,
@@ -344,7 +351,7 @@ pub struct OwnedEnvelope {
 }
 
 impl OwnedEnvelope {
-    /// The envelope.
+    /// Decodes the stored fields, and returns them as a borrowed envelope.
     #[inline]
     #[must_use]
     pub fn get(&self) -> Envelope<'_> {

@@ -46,16 +46,17 @@ use crate::time::Nanos;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leadership {
     pub(super) ballot: Ballot,
-    /// The slot of this leader's first own entry. All earlier entries come from previous leaders.
+    /// The slot of the no-op that this leader proposed as its first entry. All earlier entries come from previous
+    /// leaders.
     pub(super) no_op: Option<Slot>,
-    /// Whether the no-op is chosen and applied.
+    /// Whether the leader serves requests. It does once its first entry, a no-op, is chosen and applied.
     pub(super) serving: bool,
     pub(super) progress: Vec<Progress>,
     /// Removed members that may not know of their removal yet. They count towards no quorum.
     pub(super) leaving: Vec<Progress>,
     /// The highest slot that a quorum of members knows to be chosen, according to their acknowledgements.
     pub(super) known_slot: Slot,
-    /// Bytes proposed and not yet chosen.
+    /// The total size of the entries that are proposed and not yet chosen.
     pub(super) unchosen_bytes: u64,
     /// The split point of the newest split that was proposed under this ballot. The leader no longer serves requests
     /// for keys from that point on.
@@ -65,10 +66,10 @@ pub(super) struct Leadership {
     give_up_nanos: u64,
 }
 
-/// Why nothing was proposed.
+/// The reason why a member has refused to propose an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum NotProposed {
-    /// Redirect the request to the leader, if one is known.
+    /// This member is not the leader. Redirect the request to the leader, if one is known.
     #[error("this member does not lead")]
     NotLeading,
     /// Retry shortly: the entries taken over from previous leaders are not yet chosen and applied.
@@ -80,10 +81,10 @@ pub enum NotProposed {
     /// Retry shortly: a split is in progress.
     #[error("a split is on its way")]
     Dividing,
-    /// Retry shortly, at the next leader.
+    /// Leadership is being transferred. Retry shortly, at the next leader.
     #[error("the leader hands over")]
     HandingOver,
-    /// Back off: the members' disks or links do not keep up.
+    /// Too many entries are proposed and not yet chosen, because the members' disks or links do not keep up. Back off.
     #[error("{slots} slots and {bytes} bytes wait for a quorum")]
     WindowFull {
         /// Slots proposed and not yet chosen.
@@ -102,7 +103,7 @@ pub enum NotBegun {
     /// The change would break an invariant of the configuration.
     #[error(transparent)]
     Refused(#[from] ChangeRefused),
-    /// Wait until the member has installed its snapshot and caught up with the log.
+    /// The member lags too far behind. Retry after the member has installed its snapshot and caught up with the log.
     #[error("member {id} has applied slot {applied} of {chosen}")]
     NotCaughtUp {
         /// The id of the lagging member.
@@ -132,7 +133,8 @@ pub struct PeerProgress {
     pub applied: Slot,
     /// The last slot in the member's durable checkpoint.
     pub checkpoint: Slot,
-    /// Whether these slots come from the member's own report, in a response to this leader or in the member's promise.
+    /// Whether the slots in this struct were reported by the member itself, either in a response to this leader or in
+    /// the member's promise.
     pub answered: bool,
 }
 
@@ -141,7 +143,8 @@ impl Leadership {
         self.progress.iter().find(|progress| progress.id == id)
     }
 
-    /// The progress of a member, including a removed one that is still being notified.
+    /// The replication progress of the member `id`. Also finds a removed member to which the leader still sends
+    /// entries, so that the member learns of its removal.
     pub(super) fn sent_to_mut(&mut self, id: MemberId) -> Option<&mut Progress> {
         self.progress.iter_mut().chain(&mut self.leaving).find(|progress| progress.id == id)
     }
@@ -173,7 +176,8 @@ impl Replica {
         matches!(&self.role, Role::Leading(leadership) if leadership.handing_over.is_some())
     }
 
-    /// Whether member `id` has applied enough of the chosen slots to be promoted.
+    /// Whether member `id` has caught up enough to be promoted. Its last applied slot must be within
+    /// `promote_lag_slots` of the last chosen slot.
     #[must_use]
     pub fn may_promote(&self, id: MemberId) -> bool {
         let applied = self.progress_of(id).map_or(Slot(0), |progress| progress.applied).0;
@@ -318,7 +322,8 @@ impl Replica {
         Ok(slot)
     }
 
-    /// Whether this leader knows that the member, which may be itself, has the slot on its disk.
+    /// Whether this leader knows that member `id` has durably stored the entry at `slot`. `id` may be the leader
+    /// itself.
     #[must_use]
     pub fn is_durable_at(&self, id: MemberId, slot: Slot) -> bool {
         match id == self.id {
@@ -403,7 +408,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Processes acknowledgements, and sends what is due.
+    /// Does the leader's pending work: advances the chosen slot from the members' acknowledgements, sends the messages
+    /// that are due, and checks the leader transfer and the lease.
     pub(super) fn settle_leader(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
         if !matches!(self.role, Role::Leading(_)) {
             return;
@@ -535,7 +541,8 @@ impl Replica {
         }
         let lost_at = *leadership.lease_lost_at.get_or_insert(at.now);
         leadership.give_up_nanos = give_up_nanos;
-        // A leader that was paused notices the loss of its lease late, so the loss is dated to the lease's end.
+        // A leader whose process was paused notices only afterwards that its lease has expired. So the time of the loss
+        // is set to the lease's end, if that is earlier.
         if leadership.serving
             && let until @ Nanos(1..) = self.lease_until(at)
         {

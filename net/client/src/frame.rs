@@ -139,7 +139,7 @@ impl<'a> Frame<'a> {
 /// A frame as it has arrived, with its envelope still encoded.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival<'a> {
-    /// The frame, which may be in the form of older releases.
+    /// The frame. If it is in the encoding of older releases, it has not been converted yet.
     pub frame: Frame<'a>,
     fields: u32,
     /// The bytes after the payload: the envelope's encoded values, and the padding.
@@ -147,8 +147,8 @@ pub struct Arrival<'a> {
 }
 
 impl<'a> Arrival<'a> {
-    /// Whether the frame is a request to a shard with an empty envelope. The shard can use such a frame directly,
-    /// without [opening](Arrival::open) it.
+    /// Whether the frame, taken as a request to a shard, has an empty envelope. The shard can use such a frame
+    /// directly, without [opening](Arrival::open) it.
     #[inline]
     #[must_use]
     pub fn is_plain_request(&self) -> bool {
@@ -170,7 +170,7 @@ impl<'a> Arrival<'a> {
     }
 }
 
-/// The fields of a header that the sender chooses.
+/// The fields of a frame's header that the sender chooses.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
     /// The message kind, as its number on the wire.
@@ -199,13 +199,13 @@ fn checksum(frame: &[u8]) -> u32 {
 /// Parses the first frame in `bytes`. None if it is still incomplete.
 ///
 /// # Errors
-/// The stream is unusable from here on; close the connection.
+/// The frame is invalid. The rest of the stream cannot be parsed, so the caller must close the connection.
 #[inline]
 pub fn split(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     Ok(split_arrival(bytes)?.map(|it| it.frame))
 }
 
-/// Like [`split`], but keeps the envelope.
+/// Like [`split`], but also returns the frame's envelope, which is still encoded.
 ///
 /// # Errors
 /// The same as for [`split`].
@@ -458,7 +458,8 @@ fn replace_oversized(out: &mut SendBuf, start: usize, correlation: u64) {
     append(out, correlation, &ErrorReply { code, retry_after_micros: 0, message, item: None });
 }
 
-/// Replaces the payload of `frame` with another of the same length, and resets its correlation id.
+/// Replaces the payload of `frame` with another payload of the same length. Also sets the frame's correlation id to 0,
+/// and recomputes its checksum.
 ///
 /// # Panics
 /// If `payload` does not fit in the frame.
@@ -485,7 +486,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// The template of `message`.
+    /// Serializes `message` into a new template.
     pub fn of<M>(message: &M) -> Template
     where
         M: Message + for<'a> Serialize<FrameSerializer<'a>>,
@@ -543,7 +544,8 @@ impl Inbox {
     /// remaining bytes are buffered until their frame is complete.
     ///
     /// # Errors
-    /// The stream is unusable from here on. The frames before the invalid one were delivered.
+    /// A frame is invalid, so the rest of the stream cannot be parsed. The frames before the invalid one were
+    /// delivered.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -559,7 +561,8 @@ impl Inbox {
     /// buffered, including complete frames. A later call, even with no new bytes, delivers them.
     ///
     /// # Errors
-    /// The stream is unusable from here on. The frames before the invalid one were delivered.
+    /// A frame is invalid, so the rest of the stream cannot be parsed. The frames before the invalid one were
+    /// delivered.
     pub fn receive_while(
         &mut self,
         bytes: &[u8],
@@ -574,7 +577,8 @@ impl Inbox {
     /// must get an error reply.
     ///
     /// # Errors
-    /// The stream is unusable from here on. The frames before the invalid one were delivered.
+    /// A frame is invalid, so the rest of the stream cannot be parsed. The frames before the invalid one were
+    /// delivered.
     pub fn receive_opened(
         &mut self,
         bytes: &[u8],
@@ -595,10 +599,11 @@ impl Inbox {
         result
     }
 
-    /// Like [`Inbox::receive_while`], but keeps the envelopes.
+    /// Like [`Inbox::receive_while`], but delivers each frame together with its envelope, which is still encoded.
     ///
     /// # Errors
-    /// The stream is unusable from here on. The frames before the invalid one were delivered.
+    /// A frame is invalid, so the rest of the stream cannot be parsed. The frames before the invalid one were
+    /// delivered.
     pub fn receive_arrivals(
         &mut self,
         bytes: &[u8],
@@ -639,7 +644,7 @@ impl Inbox {
     fn keep(&mut self, bytes: &[u8]) {
         let head = if self.pending.is_empty() { bytes } else { &self.pending[..] };
         if let Some(length) = head.first_chunk() {
-            // The length may not have been validated yet.
+            // The length field may not have been validated yet, so it is capped at the frame size limit.
             let frame_bytes = (u32::from_le_bytes(*length) as usize).min(FRAME_BYTES_MAX);
             let missing = frame_bytes.saturating_sub(self.pending.len());
             if frame_bytes > INBOX_KEEP_BYTES && missing >= bytes.len() {
@@ -653,7 +658,7 @@ impl Inbox {
     #[must_use]
     pub fn frame_bytes(&self) -> Option<usize> {
         let length = self.pending.first_chunk()?;
-        // The length may not have been validated yet.
+        // The length field may not have been validated yet, so it is capped at the frame size limit.
         Some((u32::from_le_bytes(*length) as usize).min(FRAME_BYTES_MAX))
     }
 

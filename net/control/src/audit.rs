@@ -8,7 +8,8 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::machine::{ANONYMOUS, Sender};
-/// The sender identity of a record that only counts the records that a full queue has dropped.
+/// The sender identity of a placeholder record. When a queue is full, it drops new records, and counts them in such a
+/// placeholder.
 const OMITTED: &str = "omitted";
 /// The most bytes in each text field of a record. The longest table name is within this limit.
 const TEXT_BYTES_MAX: usize = 512;
@@ -32,7 +33,7 @@ impl Log {
     /// Both logs.
     pub const ALL: [Log; 2] = [Log::Changes, Log::Refusals];
 
-    /// The log's name in keys and paths.
+    /// The log's name, as it appears in storage keys and file paths.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -46,10 +47,10 @@ impl Log {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// The change is logged, or has begun.
+    /// The request was accepted: its change has been written to the system group's log, or has been started.
     #[default]
     Accepted,
-    /// The sender lacks the right.
+    /// The request was denied, because its sender lacks the required right.
     Denied,
     /// The request was rejected for another reason.
     Failed,
@@ -67,15 +68,16 @@ pub struct Record {
     pub sender: Sender,
     /// The operation's name, such as `DeleteTable`.
     pub action: String,
-    /// The table's name, or empty.
+    /// The name of the table that the request concerns. Empty if the request concerns no table.
     pub table: String,
-    /// Other names and settings; never an item, an item's key or a secret.
+    /// Further details of the request, such as names and settings. The text never contains an item, an item's key or a
+    /// secret.
     pub detail: String,
     /// Whether the request was accepted, was denied or has failed.
     pub outcome: Verdict,
     /// Why the request was denied, or has failed.
     pub reason: String,
-    /// The number of requests that the record stands for.
+    /// The number of requests that the record stands for. Repeated requests are merged into one record.
     pub count: u64,
 }
 
@@ -97,7 +99,7 @@ impl Record {
         serde_json::from_slice(json)
     }
 
-    /// A record without a sender.
+    /// Creates the record of one accepted request. The caller still has to fill in the sender and the time.
     pub fn new(action: &str, table: &str, detail: &str) -> Record {
         let [action, table, detail] = [action, table, detail].map(bounded);
         Record { action, table, detail, count: 1, ..Record::default() }
@@ -108,8 +110,8 @@ impl Record {
         Record { outcome, reason: bounded(reason), ..self }
     }
 
-    /// Truncates the record's text fields and replaces their control characters. A record that comes from another
-    /// process needs this.
+    /// Truncates the record's text fields and replaces their control characters. Call this function on every record
+    /// that comes from another process.
     pub fn bound(&mut self) {
         let Record { sender, action, table, detail, reason, .. } = self;
         for text in [&mut sender.identity, action, table, detail, reason] {
@@ -157,7 +159,7 @@ impl Queue {
         self.0.is_empty()
     }
 
-    /// Empties the queue.
+    /// Removes all records from the queue, and returns them.
     pub fn take(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.0)
     }

@@ -8,7 +8,7 @@ use forebay_core::message::peer::DiskFault;
 pub enum Stall {
     /// The shard reports this fault.
     Disk(DiskFault),
-    /// The network between the two shards loses large packets.
+    /// The network between the shard and the peer that observes it loses large packets.
     LargePackets,
     /// The shard reports no fault. It may be overloaded, or run an older release.
     Unexplained,
@@ -28,8 +28,8 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// The words that `/health` and `/status` use for the condition and, for a stalled shard, for the cause. These
-    /// words never change.
+    /// The names that `/health` and `/status` show for this condition: the condition itself, and the cause if the shard
+    /// is stalled. These names never change.
     #[must_use]
     pub fn names(self) -> (&'static str, Option<&'static str>) {
         match self {
@@ -43,7 +43,7 @@ impl Condition {
         }
     }
 
-    /// The problem of a member whose shard has this condition. None if the shard is healthy.
+    /// The reason why a member on a shard in this condition is not a healthy replica. None if the shard is healthy.
     #[must_use]
     pub fn cause(self) -> Option<Cause> {
         Some(match self {
@@ -66,7 +66,7 @@ forebay_core::listed_enum! {
         Away,
         /// The member's WAL accepts no writes.
         Stuck,
-        /// The member's WAL is far slower than the others.
+        /// The member's WAL is far slower than the WALs of other shards.
         Slow,
         /// The entries that the member needs were trimmed, so it receives a snapshot.
         Copying,

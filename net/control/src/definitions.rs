@@ -1,8 +1,9 @@
 //! The file `definitions`: a cluster node's copy of all tables' definitions, and of the archive's settings.
 //!
 //! Only three nodes have a member of the system group. On the other nodes, `forebay recover` takes the tables' indexes,
-//! streams, TTL, capacity, tags and other settings from this file. The file is JSON: `archive` is the same as in the
-//! system group, and `tables` has the bytes of each table's item, by table id. Older releases ignore the file.
+//! streams, TTL, capacity, tags and other settings from this file. The file is a JSON object. Its field `archive` has
+//! the archive's settings, as the system group stores them. Its field `tables` has the bytes of each table's item, by
+//! table id. Older releases ignore the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,7 +1,8 @@
 //! The control plane: the system group's state and decisions, the admin protocol, and operator HTTP.
 //!
-//! This crate does not depend on the shard's code. The shard that leads the system group feeds [`cluster`]'s state
-//! machine, and carries out the resulting writes and orders. That code is in `forebay-net`, in `shard/control`.
+//! This crate does not depend on the shard's code. The shard that leads the system group passes events to the state
+//! machine in [`cluster`], and carries out the resulting writes and orders. The shard's side of this is in the crate
+//! `forebay-net`, in `shard/control`.
 //!
 //! | module | contents |
 //! |---|---|

@@ -5,10 +5,10 @@
 //!           (the only writer)            (an Arc)          (any number of readers)
 //! ```
 //!
-//! One thread writes each value, so an update is a plain load and store, without a lock prefix or a contended cache
-//! line. A reader does not get a consistent snapshot of several values, and no reader needs one. The `shard_metrics!`
-//! table in this file defines each value's field, kind, help text and name, so the metrics and their documentation
-//! cannot differ.
+//! One thread writes each value, so an update is a plain load and store, without an atomic read-modify-write
+//! instruction or a contended cache line. A reader does not get a consistent snapshot of several values, and no reader
+//! needs one. The `shard_metrics!` table in this file defines each value's field, kind, help text and name, so the
+//! metrics and their documentation cannot differ.
 //!
 //! *Invariant*: each value has one writer. That is the shard's thread, except for the disk's free space and hangs,
 //! which the threads that watch the disk write. The few values with several writers must be updated with `add_shared`
@@ -117,8 +117,8 @@ impl Gauge {
     }
 }
 
-/// The names behind the indices of a shard's labelled metrics. They come from the message
-/// definitions, so that this module need not know them.
+/// The label values of a shard's labelled metrics, whose counters are stored in arrays in the same order. The caller
+/// takes the names from the protocol's message definitions, so that this module does not depend on those definitions.
 #[derive(Clone, Copy, Debug)]
 pub struct MetricNames {
     /// Request kinds, in the order of their indices: `put`, `get`, …
@@ -147,7 +147,7 @@ pub enum ShardPhase {
 }
 
 impl ShardPhase {
-    /// The word that status and metrics show.
+    /// The phase's name, as `/status` and `/metrics` show it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -191,11 +191,12 @@ macro_rules! shard_metrics {
             shard: ShardId,
             names: MetricNames,
             phase: Gauge,
-            /// Requests that arrived, by kind index.
+            /// The number of requests received, for each request kind, in the order of `MetricNames::requests`.
             pub requests: Box<[Counter]>,
-            /// Replies that left, by code index.
+            /// The number of replies sent, for each reply code, in the order of `MetricNames::replies`.
             pub replies: Box<[Counter]>,
-            /// Frames refused, by reason index.
+            /// The number of clients' frames that were rejected before they were handled as requests, for each reason,
+            /// in the order of `MetricNames::refusals`.
             pub refusals: Box<[Counter]>,
             /// The writes refused because of overload, by [`Bottleneck`].
             pub bottlenecks: [Counter; Bottleneck::ALL.len()],
@@ -206,10 +207,10 @@ macro_rules! shard_metrics {
             pub timings: Timings,
             /// The oldest disk operation in flight.
             pub disk_io: DiskIo,
-            /// Rejected messages on the peer port, by the index of
+            /// The number of messages rejected on the peer port, for each reason, in the order of
             /// [`link_refusal_names`](crate::link::link_refusal_names).
             pub link_refusals: Box<[Counter]>,
-            /// This shard's handshakes that peers rejected, by the index of
+            /// The number of this shard's handshakes that peers have rejected, for each reason, in the order of
             /// [`hello_refusal_names`](crate::link::hello_refusal_names).
             pub refused_by_peers: Box<[Counter]>,
             /// Counts of the responses to item requests, by table, excluding redirects. The shard updates them with
@@ -305,7 +306,7 @@ shard_metrics! {
     Gauge members;
     /// Replicated groups that this shard leads and serves.
     Gauge groups_led;
-    /// Groups led here that hold a valid lease, and so serve strongly consistent reads.
+    /// Groups that this shard leads with a valid lease, and that therefore serve strongly consistent reads.
     Gauge groups_leased;
     /// Members that follow a leader.
     Gauge members_following;
@@ -327,13 +328,13 @@ shard_metrics! {
     Gauge member_lag_slots_max;
     /// Splits of partitions led here.
     Counter partitions_divided;
-    /// Partitions led here that are too large, but cannot be split at the moment.
+    /// Partitions that this shard leads, and that are too large but cannot be split at the moment.
     Gauge partitions_undivided;
     /// Times that a member here became leader.
     Counter leads_won;
     /// Times that a member here stopped leading.
     Counter leads_lost;
-    /// Messages for groups or members that are not here, or with a false sender.
+    /// Messages for a group or member that this shard does not hold, or whose sending member is not on that peer.
     Counter messages_misdirected;
     /// Messages whose sending member is not on the peer that sent them.
     Counter messages_false_sender;
@@ -353,7 +354,7 @@ shard_metrics! {
     Gauge archive_configured;
     /// Whether a request is waiting for `forebay dev` to start an archive on demand.
     Gauge archive_wanted;
-    /// Whether this shard leads the system group of a cluster with roles or issuers, whose keys need renewing.
+    /// Whether this shard leads the system group, and session keys or OIDC issuers' keys need periodic renewal.
     Gauge access_upkeep_wanted;
     /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
     Gauge feature_tables;
@@ -363,7 +364,7 @@ shard_metrics! {
     Gauge change_queues;
     /// On shard 0: the node's background jobs.
     Gauge jobs;
-    /// On shard 0: the node's jobs whose rate was raised, because they are behind.
+    /// On shard 0: the node's background jobs whose rate limit was raised because they have fallen behind.
     Gauge jobs_behind;
     /// On shard 0: the longest time for which one of the node's jobs has made no progress.
     Gauge job_stalled_seconds;
@@ -375,7 +376,7 @@ shard_metrics! {
     Gauge transaction_locks;
     /// The age of the oldest transaction lock in the partitions led here; 0 without locks.
     Gauge transaction_oldest_lock_nanoseconds;
-    /// Steps of transactions, and plain writes, that another transaction's lock or write has cancelled.
+    /// Transaction steps and plain writes that were rejected because of a conflict with another transaction.
     Counter transaction_conflicts;
     /// How far the node's clock is from the cluster's time, which the shard uses instead; 0 if within a second.
     Gauge clock_error_nanoseconds;
@@ -383,7 +384,7 @@ shard_metrics! {
     Gauge clock_jump_nanoseconds;
     /// The machine's boot time since 1970, ignoring a recent clock jump; 0 until the shard has checked its clock.
     Gauge clock_boot_time_microseconds;
-    /// How far the timestamps of a partition led here are in the future; 0 if by at most two seconds.
+    /// How far the timestamps of a partition that this shard leads are in the future; 0 up to two seconds.
     Gauge timestamps_ahead_nanoseconds;
     /// Members that have stopped because their log contradicts their leader's.
     Gauge members_contradicted;
@@ -401,7 +402,7 @@ shard_metrics! {
     Gauge puts_refused_since_boottime_nanoseconds;
     /// Since when connections are rejected because of the limit, on CLOCK_BOOTTIME; otherwise 0.
     Gauge connections_refused_since_boottime_nanoseconds;
-    /// Since when all GAC servers are silent, on CLOCK_BOOTTIME; 0 while one runs, none ever ran, or no table is provisioned.
+    /// Since when no GAC server polls, on CLOCK_BOOTTIME; 0 if one does, none ever did, or no table has a limit.
     Gauge gac_lost_since_boottime_nanoseconds;
     /// Since when several routers cannot connect to the shard, on CLOCK_BOOTTIME; 0 while they can.
     Gauge unreachable_since_boottime_nanoseconds;
@@ -445,7 +446,7 @@ shard_metrics! {
     Counter link_sent_batches;
     /// Messages to peers that were dropped because the link was down or its queue was full.
     Counter link_dropped_messages;
-    /// Replies waiting for durability or for a page.
+    /// Replies that wait for log entries to be chosen and applied.
     Gauge pending_replies;
     /// Page reads in flight.
     Gauge waiting_page_reads;
@@ -467,7 +468,7 @@ shard_metrics! {
     Gauge log_next_lsn;
     /// Oldest WAL position that is still needed.
     Gauge log_oldest_lsn;
-    /// Free bytes in the WAL, until a checkpoint must free more.
+    /// Bytes that can still be appended to the WAL before a checkpoint must free space.
     Gauge log_free_bytes;
     /// Size of the WAL file.
     Gauge log_capacity_bytes;
@@ -493,7 +494,7 @@ shard_metrics! {
     Counter consumed_write_units;
     /// Bytes read by vector searches.
     Counter consumed_search_bytes;
-    /// Pages of vector searches that had to wait because of their partition's limit.
+    /// Result pages of vector searches that were delayed by their partition's limit on bytes searched.
     Counter searches_delayed;
     /// Reads throttled by their table's capacity.
     Counter reads_throttled;
@@ -519,7 +520,7 @@ shard_metrics! {
     Counter checkpoint_written_pages;
     /// Bytes written by checkpoints.
     Counter checkpoint_written_bytes;
-    /// Bytes written as leaves of items.
+    /// Bytes written as B-tree leaf pages that hold items.
     Counter pages_leaf_written_bytes;
     /// Bytes written as interior pages.
     Counter pages_interior_written_bytes;
@@ -527,17 +528,17 @@ shard_metrics! {
     Counter pages_change_log_written_bytes;
     /// Bytes written as extents of large items and rows.
     Counter pages_extent_written_bytes;
-    /// Bytes read as leaves of items, without scrubbing.
+    /// Bytes read as B-tree leaf pages that hold items, excluding the scrubber's reads.
     Counter pages_leaf_read_bytes;
-    /// Bytes read as interior pages, without scrubbing.
+    /// Bytes read as B-tree interior pages, excluding the scrubber's reads.
     Counter pages_interior_read_bytes;
-    /// Bytes read as leaves of change logs and other reserved rows, without scrubbing.
+    /// Bytes read as B-tree leaves that hold change logs or other internal rows, excluding the scrubber's reads.
     Counter pages_change_log_read_bytes;
-    /// Bytes read as extents of large items and rows, without scrubbing.
+    /// Bytes read as extents of large items and rows, excluding the scrubber's reads.
     Counter pages_extent_read_bytes;
     /// Size of the pages file.
     Gauge pages_file_bytes;
-    /// Bytes of the current trees' pages, without those that await reuse.
+    /// Bytes of the pages that the current B-trees use, excluding freed pages that await reuse.
     Gauge pages_live_bytes;
     /// Bytes of the items of deleted tables and moved replicas whose pages have yet to be freed.
     Gauge pages_dropped_bytes;
@@ -563,7 +564,7 @@ shard_metrics! {
     Gauge recovery_applied_entries;
     /// Duration of the last recovery.
     Gauge recovery_duration_microseconds;
-    /// Corruption found in the WAL or in pages: checksum or binding mismatches.
+    /// Page reads that failed or returned a corrupt page, plus the corrupt pages that the scrubber found.
     Counter damage_found;
     /// Corrupt pages of replicas, each confirmed by a second read.
     Counter damage_pages_found;
@@ -605,11 +606,11 @@ shard_metrics! {
     Gauge turn_max_microseconds;
     /// Longest turn of the event loop in the last one to two minutes.
     Gauge turn_recent_max_microseconds;
-    /// WAL segments that the maintenance lane has verified.
+    /// Sealed WAL segments that background verification has found intact.
     Counter maintenance_verified_segments;
-    /// Sealed WAL segments that the maintenance lane found corrupt.
+    /// Sealed WAL segments that background verification has found corrupt.
     Counter maintenance_damage_found;
-    /// WAL bytes that the maintenance lane has verified.
+    /// WAL bytes that background verification has checked.
     Counter maintenance_verified_bytes;
 }
 
@@ -626,7 +627,8 @@ impl ShardMetrics {
         self.names
     }
 
-    /// Counts one reply: its code, and its request's latency.
+    /// Counts one reply, and records its request's latency. `request` is the index of the request kind, and `code` is
+    /// the index of the reply code.
     #[inline]
     pub fn replied(&self, request: usize, code: usize, latency_nanos: u64) {
         self.replies[code].add(1);
@@ -676,7 +678,8 @@ impl ShardMetrics {
         ])
     }
 
-    /// The counts of this shard's handshakes that peers have rejected, by reason. Routine reasons are left out.
+    /// The counts of this shard's handshakes that peers have rejected, by reason. Reasons that occur in normal
+    /// operation, such as two shards dialing each other at once, are left out.
     pub fn refused_by_peers_for(&self) -> impl Iterator<Item = (HelloRefusal, u64)> + '_ {
         let all = HelloRefusal::ALL.iter().zip(&self.refused_by_peers);
         let all = all.filter(|(reason, _)| !reason.is_ordinary());
@@ -703,7 +706,7 @@ impl ShardMetrics {
         *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
     }
 
-    /// The node's background jobs, in JSON. None while they are being published.
+    /// The status of the node's background jobs, in JSON. None while another thread holds the lock to update it.
     pub fn published_jobs(&self) -> Option<String> {
         self.jobs_json.try_lock().ok().map(|json| json.clone())
     }
@@ -714,7 +717,7 @@ impl ShardMetrics {
         *self.definitions.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions);
     }
 
-    /// The node's copy of the table definitions. None while it is being published.
+    /// The node's copy of the table definitions. None while another thread holds the lock to update it.
     pub fn published_definitions(&self) -> Option<Arc<Definitions>> {
         self.definitions.try_lock().ok().map(|it| Arc::clone(&it))
     }

@@ -1,9 +1,9 @@
 //! The [`Policy`]: which certificates are restricted or revoked. The shards enforce the policy, also for clients that
 //! connect through a router.
 //!
-//! Shard 0 of each node polls the system group's leader for the policy, and forwards it to the node's other shards.
-//! Those also poll, less often, in case shard 0 fails. The node saves the policy in the file `rights`, for its next
-//! start. Routers poll a shard.
+//! Shard 0 of each node polls the system group's leader for the policy, and forwards it to the node's other shards. The
+//! other shards also poll, less often, in case shard 0 fails. The node saves the policy in the file `rights`, for its
+//! next start. Routers get the policy by polling a shard.
 //!
 //! A router connects to the shards with a node's certificate, so a shard cannot see which client sent a forwarded
 //! request. The router therefore *tags* a request with its client's identity, if the request is audited or the client
@@ -22,7 +22,7 @@ pub const REVOKED: &str = "the certificate is revoked; ask an operator for one w
 /// The maximum length of a certificate name, which is that of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
-/// An operator's restriction or revocation of the certificates with one name.
+/// An operator's restriction or revocation of all certificates that carry a given name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
@@ -47,8 +47,8 @@ impl std::fmt::Display for Limit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// A number that grows with every change. It is at least the wall-clock time of the change, in Unix milliseconds.
-    /// The policy of a recreated cluster thus has a higher revision than the old one that routers have cached, and they
-    /// accept it.
+    /// The policy of a recreated cluster thus has a higher revision than the previous cluster's policy, so routers that
+    /// have cached the previous policy accept the new one.
     pub revision: u64,
     /// The limits by certificate name, such as `client.shop`. Any other certificate has all rights of its role.
     pub certificates: BTreeMap<String, Limit>,
@@ -60,7 +60,7 @@ impl Policy {
         self.certificates.get(identity)
     }
 
-    /// Encodes the policy for other nodes, and for the data directory.
+    /// Encodes the policy as JSON, the form in which it is sent to other nodes and saved in the data directory.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain data serializes")
@@ -130,19 +130,19 @@ pub fn check_name(name: &str) -> Result<(), &'static str> {
     }
 }
 
-/// A command about the policy. Each is idempotent.
+/// An admin command that reads or changes the certificate policy. Each command is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RightsCommand {
-    /// Replaces the restriction or revocation of the certificates with one name. Only the shard that leads the system
-    /// group accepts this command.
+    /// Replaces the restriction or revocation of all certificates that carry the given name. Only the shard that leads
+    /// the system group accepts this command.
     Set {
         /// The name in the certificates.
         name: String,
         /// The new limit. None gives the certificates all rights of their role.
         limit: Option<Limit>,
     },
-    /// Reads the policy. Only for the shard that leads the system group.
+    /// Reads the policy. Only the shard that leads the system group accepts this command.
     List,
     /// Reads the shard's local copy of the policy, if that copy is newer than this revision. Otherwise the response is
     /// `Accepted`. Every shard accepts this command.

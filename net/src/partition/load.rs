@@ -191,7 +191,9 @@ fn stored_queue(log: &mut Log<'_>) -> Result<QueuePhase, Blocked> {
     Ok(QueuePhase::Unconfigured { trimmed, tail, is_held })
 }
 
-/// The configuration that the parent's replica on this shard has applied, if it is new enough for the child.
+/// Reads the change queue's configuration from the replica of the split's parent on this shard. Returns None if this
+/// shard has no such replica, or if that replica's configuration is older than the one that the parent had at the
+/// split.
 fn parents_config(log: &Log<'_>) -> Result<Option<Config>, Blocked> {
     let inherited = log.replica().lineage().and_then(Lineage::inherited_queue);
     let Some((id, inheritance)) = inherited else { return Ok(None) };

@@ -16,10 +16,10 @@ use crate::replication::{NotProposed, Proposal, Replication};
 /// A position in the WAL or in a group's log that a response waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Mark {
-    /// The WAL is durable up to the creation or the drop of a group that this ticket identifies.
+    /// Reached when the WAL record that creates or drops a group is durable. The ticket identifies that record.
     Ticket(Ticket),
-    /// The group has applied this slot, and this member has been its leader throughout. Under
-    /// another leader, the same slot could hold a different entry.
+    /// Reached when the group has applied the slot, provided that this member is still the leader in the given term.
+    /// The term matters because another leader could put a different entry in the same slot.
     Slot(GroupOrdinal, Slot, Term),
 }
 
@@ -28,7 +28,7 @@ pub(crate) enum Mark {
 pub(crate) struct Term(pub(crate) u32);
 
 impl Mark {
-    /// Whether reaching `later` implies reaching this mark.
+    /// Whether the log position `self` is certain to have been reached once `later` is reached.
     #[inline]
     pub(crate) fn is_within(self, later: Mark) -> bool {
         match (self, later) {
@@ -41,14 +41,14 @@ impl Mark {
     }
 }
 
-/// Why nothing was read or proposed.
+/// The reason why a partition could not carry out a read, or could not propose an entry.
 #[derive(Debug)]
 pub(crate) enum Blocked {
     /// The store has no space right now, or the group is changing its members or leader. The request waits instead of
     /// failing. Clients therefore do not notice a replica's replacement, and a leader transfer only delays them by
     /// milliseconds.
     Stalled,
-    /// This page has to be read first.
+    /// The operation needs this B-tree page, which is not cached and must be read from disk first.
     Page(PageRef),
     /// This replica is not the leader.
     NotLeading,
@@ -91,7 +91,8 @@ pub(crate) fn completed(end: RangeEnd) -> Result<(), Blocked> {
     if matches!(end, RangeEnd::Exhausted | RangeEnd::Stopped) { Ok(()) } else { Err(end.into()) }
 }
 
-/// One group's log and rows, borrowed for one call.
+/// Access to one group's replicated log and stored rows. The shard lends a `Log` to a partition for the duration of one
+/// call.
 pub(crate) struct Log<'a> {
     pub(crate) group: GroupOrdinal,
     pub(crate) term: Term,
@@ -110,7 +111,8 @@ pub(crate) struct Log<'a> {
 }
 
 impl Log<'_> {
-    /// Gives the entry the group's next slot.
+    /// Proposes `entry` in the next slot of the group's log. Returns the log position that is reached when the entry is
+    /// applied.
     #[inline(always)]
     pub(crate) fn append(&mut self, entry: Proposal<'_>) -> Result<Mark, Blocked> {
         self.append_with_retry_record(entry, None)
@@ -140,8 +142,8 @@ impl Log<'_> {
         }
     }
 
-    /// Converts the reason for a rejected proposal. The function is inlined, so that a plain write never builds its
-    /// `Log` in memory.
+    /// Converts the reason why replication has rejected a proposal into a `Blocked`. This function is inlined, so that
+    /// on the path of a plain write the compiler never has to build the `Log` struct in memory.
     #[inline(always)]
     fn explain(&mut self, reason: NotProposed, entry: Proposal<'_>) -> Blocked {
         match reason {
@@ -197,7 +199,7 @@ impl Log<'_> {
         ReplicaView { group, store: self.store, replication: Some(self.replication), tables, now }
     }
 
-    /// The applied rows of the change log.
+    /// A reader for the change log's rows. It sees only rows whose entries are applied.
     pub(crate) fn rows(&mut self) -> ChangeLogReader<'_> {
         self.store.change_log(self.group)
     }

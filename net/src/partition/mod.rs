@@ -68,8 +68,10 @@ pub(crate) struct Partition {
     /// The time at which the leader loaded the partition in this term, or started to archive it. While the partition is
     /// archived, every transaction that commits after this time has an archive record.
     recording_since: Nanos,
-    /// See [`Seal::floor_micros`](crate::recover::Seal::floor_micros).
+    /// The time from which the partition's timestamps continue after its last recovery, in microseconds since 1970. It
+    /// is 0 if the partition was never recovered. See [`Seal::floor_micros`](crate::recover::Seal::floor_micros).
     floor_micros: u64,
+    /// The first timestamp after the last `admin recover` of the partition's keys, or 0 if there was no such recovery.
     /// See [`RunUpdate::recovered_micros`](forebay_core::changes::feed::RunUpdate::recovered_micros).
     pub(crate) recovered_micros: u64,
     trimming: trims::Trimming,

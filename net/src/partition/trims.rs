@@ -15,7 +15,8 @@ const TIDY_NANOS: u64 = Nanos::PER_SECOND;
 /// The most trim entries that one call appends for one change log. Before cluster version 14, each trim deletes only a
 /// few rows.
 pub(super) const TRIMS_MAX: usize = 16;
-/// The number of trimmable rows from which an acknowledgement logs a trim at once.
+/// A consumer's acknowledgement triggers a trim at once if at least this many rows can be trimmed. Fewer rows wait for
+/// the timer.
 const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
 /// The most rows that the leader reads to find the age of a backlog.
 const DATING_ROWS_MAX: usize = 64;
@@ -29,21 +30,24 @@ pub(super) struct Trimming {
     released: Option<u64>,
 }
 
-/// The number of rows that one trim deletes, out of `rows` rows with a total size of `bytes`.
+/// How many rows each trim entry should delete, when `rows` rows with a total size of `bytes` are to be deleted. The
+/// rows are divided evenly among trims of about `TRIM_BYTES_MAX` at most.
 pub(super) fn rows_at_once(rows: u64, bytes: u64) -> u64 {
     rows.div_ceil(bytes.div_ceil(TRIM_BYTES_MAX).max(1))
 }
 
 impl Partition {
-    /// Notes that the consumer has the records up to this position and timestamp.
+    /// Handles a consumer's acknowledgement: moves its cursor forward, and trims delivered rows. `acknowledged` is the
+    /// position and the timestamp of the last record that the consumer has received.
     pub(crate) fn acknowledge(
         &mut self,
         log: &mut Log<'_>,
         consumer: Consumer,
         acknowledged: (u64, u64),
     ) -> Result<(), Blocked> {
-        // **Rule (cursors).** The acknowledged timestamp must match the record's too. After `forebay recover`, a
-        // different record may have the acknowledged position.
+        // **Rule (cursors).** Move the cursor only if the stored record matches the acknowledgement in both position
+        // and timestamp. The position alone is not enough, because after `forebay recover` a different record may have
+        // that position.
         if self.queue().cursor(consumer).is_some_and(|it| it.position < acknowledged.0)
             && let Some(place) = log.rows().place_at(acknowledged.0)?
             && (place.position, place.time_micros) == acknowledged
@@ -161,7 +165,8 @@ impl Partition {
     }
 }
 
-/// Sets the consumer's cursor, and looks up the age of its remaining backlog.
+/// Sets the consumer's cursor to `place`. Also looks up the timestamp of the next record that the consumer needs, which
+/// gives the age of its backlog.
 fn move_cursor(
     queue: &mut Queue,
     log: &mut Log<'_>,
@@ -189,7 +194,9 @@ fn shared_row(log: &mut Log<'_>, feed_position: u64) -> Result<Option<Span>, Blo
     Ok(log.rows().first_queued(from, false, |it| Span { after: it.start(), last: it.place() })?)
 }
 
-/// The last position in `span` that one trim record may delete. Positions can have gaps, so the next row is looked up.
+/// Returns the position up to which the next trim record should delete, given that all rows in `span` can be trimmed.
+/// The position cannot be computed from a row count, because positions can have gaps. So this function looks up the
+/// first row that the trim leaves.
 fn end_of_trim(log: &mut Log<'_>, span: Span) -> Result<Place, Blocked> {
     let rows = rows_at_once(span.rows(), span.bytes());
     if rows >= span.rows() {

@@ -20,7 +20,7 @@ use crate::replication::Proposal;
 /// The retry delay for a request that has found its key locked by a transaction.
 pub(crate) const LOCK_RETRY_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
-/// A put or a delete, and its cause.
+/// A put or a delete of one item, together with its origin, such as another region or a transaction's commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ItemWrite<'a> {
     pub(crate) write: Write<'a>,
@@ -41,7 +41,8 @@ impl<'a> ItemWrite<'a> {
         }
     }
 
-    /// Whether the write deletes an item. Another region's delete arrives as a tombstone.
+    /// Whether the write deletes an item. A delete from another region counts too, although it arrives as a put of a
+    /// tombstone value.
     pub(crate) fn is_delete(self) -> bool {
         self.write.item.is_none_or(|value| self.cause == Cause::Remote && item_of(value).is_none())
     }
@@ -114,9 +115,10 @@ impl Partition {
         self.locks.note_write(write.key);
         self.stop_run_over_budget(log)?;
         // **Rule (commit space).** A transaction's commit skips the checks below, because they ran when the transaction
-        // was prepared. An index that was added since then skips an item with an invalid key. The exception is a
-        // recovered partition that still waits for its configuration. There the committed value would get no version,
-        // and another region's older value would replace it.
+        // was prepared. If an index was added since then and the item's key for that index is invalid, the index just
+        // omits the item. A commit does not skip the checks in a recovered partition that still waits for its
+        // configuration. In such a partition the committed value would get no version, and another region's older value
+        // would replace it.
         if is_commit && !self.awaits_config() {
             return Ok(());
         }
@@ -162,7 +164,8 @@ impl Partition {
             .map_err(|(_, words)| Refusal::new(ErrorCode::InvalidItem, words))
     }
 
-    /// Checks that the change log's consumers are known, and that none lags too far behind to accept one more change.
+    /// Rejects a write if a consumer of the change log lags too far behind. Also rejects it if the partition does not
+    /// know its consumers yet, because it still waits for its configuration after a split or a recovery.
     pub(crate) fn check_backlog(&self, now_micros: u64) -> Result<(), Refusal> {
         let (words, retry_nanos) = match &self.changes.phase {
             QueuePhase::Heir => (

@@ -72,7 +72,8 @@ impl Replication {
     }
 }
 
-/// Receives the peers' messages while the links parse them.
+/// The receiver to which the links pass each peer message as they parse it. It borrows the parts of replication that
+/// handle those messages.
 struct Arrival<'a> {
     members: &'a mut Members,
     transfers: &'a mut StateTransfers,

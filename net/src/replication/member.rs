@@ -62,7 +62,8 @@ pub enum NotProposed {
     /// This member leads, but a membership change, a split or a leader transfer is in progress. After a few
     /// round trips it accepts writes again, or is no longer the leader.
     Changing,
-    /// This member leads, but accepts no writes at the moment.
+    /// This member is the leader, but its Paxos replica accepts no further proposal at the moment. The client gets
+    /// `Overloaded`, with a retry delay.
     NotNow,
 }
 
@@ -77,7 +78,7 @@ pub(super) struct Member {
     pub(super) may_trim: Slot,
     pub(super) checkpoint: Slot,
     pub(super) serves: bool,
-    /// The rebuild or snapshot that the member needs, if any.
+    /// The rebuild or snapshot that the member needs in order to get the group's data. None if it needs neither.
     pub(super) want: Option<Want>,
     pub(super) progress: Option<Box<Progress>>,
     /// Whether the member's state is corrupt, and waits to be replaced.
@@ -86,12 +87,12 @@ pub(super) struct Member {
     pub(super) hand_over_at: Nanos,
     touched: bool,
     due: Option<Nanos>,
-    /// A cached lease check: the time of the check, and the lease's end.
+    /// The cached result of the last lease check: the time of that check, and the time at which the lease ends.
     lease: (Nanos, Nanos),
     /// The recent senders that none of this member's known configurations lists, each with its shard, so that responses
     /// can reach them.
     pub(super) strangers: Vec<(MemberId, Peer)>,
-    /// The shards under which [`Partners`] lists this member.
+    /// The shards that have members of this group, as last registered in [`Partners`].
     pub(super) partners: Vec<Peer>,
     pub(super) chosen_earlier: ChosenEarlier,
     fresh: Staleness,
@@ -101,7 +102,8 @@ pub(super) struct Member {
     pub(super) late: VecDeque<Late>,
 }
 
-/// Reused buffers for the store's reports.
+/// Reused buffers for what the store reports about the groups: which records are durable, and which slots are applied,
+/// checkpointed or unreadable.
 #[derive(Debug, Default)]
 struct Reported {
     persisted: Vec<(GroupOrdinal, PersistId)>,
@@ -120,12 +122,12 @@ pub struct Members {
     /// The members, indexed by their groups' ordinals.
     pub(super) list: Vec<Option<Box<Member>>>,
     pub(super) by_group: IdMap<GroupId, GroupOrdinal>,
-    /// Members that have come to need a snapshot since the last check.
+    /// The groups whose member on this shard has started to need a snapshot since this list was last processed.
     pub(super) snapshot_needs: Vec<GroupOrdinal>,
-    /// The storage replicas that have asked for a snapshot since the last check, including those that had asked before.
-    /// State transfer checks whether each of them can discard its outdated data.
+    /// The groups whose storage replica on this shard has asked for a snapshot since this list was last processed, even
+    /// if it had asked before. State transfer checks whether each of these replicas can discard its outdated data.
     pub(super) outdated: Vec<GroupOrdinal>,
-    /// The groups that are led here, and whose last status report may be outdated.
+    /// The groups that this shard leads, and whose state may have changed since their last status report.
     pub(super) news: Vec<GroupOrdinal>,
     /// The groups to tick before this turn ends, for example because they have new proposals.
     touched: Vec<GroupOrdinal>,
@@ -135,11 +137,11 @@ pub struct Members {
     /// Whether each group is in `woken`, by ordinal.
     is_woken: Vec<bool>,
     elections: Elections,
-    /// Whether the log of a member here has contradicted its leader's since the shard started.
+    /// Whether, since the shard started, any member on it has had a chosen entry that its leader's log contradicts.
     pub(super) has_contradicted: bool,
     due: BTreeSet<(Nanos, GroupOrdinal)>,
     pub(super) effects: Vec<Effect>,
-    /// The split history in the `Trimmed` message that is being handled.
+    /// The group's split history, taken from the `Trimmed` message that is being handled. None at all other times.
     passing: Option<Lineage>,
     /// A reused buffer for a message's entries. It is empty between two messages.
     pub(super) offered: Vec<Offered<'static>>,
@@ -175,7 +177,7 @@ pub struct Members {
     pub ignored: IgnoredMessages,
     /// After a restart, the peers that have [checked the WAL](super::wal_check). None if there is nothing to check.
     pub(super) checked_peers: Option<HashSet<Peer>>,
-    /// The number of times that a member here has become its group's serving leader.
+    /// The number of times that a member on this shard has become its group's leader and begun to serve.
     pub terms: u64,
     /// The received messages that were addressed to a member which this shard does not have: each one's sender, group
     /// and addressee.
@@ -188,7 +190,8 @@ pub struct Members {
 
 pub(super) const A_MEMBER: &str = "the group has a member here";
 
-/// Clears the vector and changes its lifetime, keeping the allocation.
+/// Empties `offered`, and returns it with a new lifetime parameter. The allocation is kept, so that one buffer can be
+/// reused for messages that borrow from different input.
 pub(super) fn emptied<'a>(mut offered: Vec<Offered<'_>>) -> Vec<Offered<'a>> {
     offered.clear();
     offered.into_iter().map(|_| unreachable!("it was emptied")).collect()
@@ -333,7 +336,7 @@ impl Members {
         self.by_group.get(&group).copied()
     }
 
-    /// The next random number of this shard's replicas and links.
+    /// Returns the next pseudo-random number from the generator that this shard's replicas and links share.
     pub(super) fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
         self.random >> 16
@@ -437,7 +440,7 @@ impl Members {
         }
     }
 
-    /// Resets the turn's step budget.
+    /// Resets the count of store reports handled in this turn, which `TURN_STEPS_MAX` limits.
     pub(super) fn begin_turn(&mut self) {
         self.steps = 0;
     }
@@ -548,8 +551,9 @@ impl Members {
         }
     }
 
-    /// Checks a group message's addressee and sender, passes it to the replica, and updates the staleness
-    /// bound.
+    /// Handles a peer's message for one group. Checks that the addressee is a member on this shard, and that the sender
+    /// is not known to be on another shard than `from`. Then passes the message to the Paxos replica, and updates the
+    /// bound on how stale the member's data can be.
     pub(super) fn receive(
         &mut self,
         store: &mut Store,
@@ -669,8 +673,8 @@ impl Members {
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;
-        // The group's configuration lists this member as a storage replica, but the member has no data: it discarded
-        // its data before a restart. No leader offers it a snapshot, so it asks for one.
+        // The group's configuration lists this member as a storage replica, but the member discarded its data before a
+        // restart, and now has only its log. No leader offers such a member a snapshot, so the member asks for one.
         if member.role == MemberRole::Log && member.want.is_none() && member.is_promoted() {
             self.wants(
                 ordinal,

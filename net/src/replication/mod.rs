@@ -151,19 +151,22 @@ const TURN_STEPS_MAX: usize = 1024;
 /// An event for the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Every slot up to this one is chosen and applied, so the responses that wait for it may be sent.
+    /// Every slot of the group up to and including the given slot is chosen and applied. The responses that wait for
+    /// those slots may be sent.
     Applied(GroupOrdinal, Slot),
     /// This member has become the group's serving leader.
     Leads(GroupOrdinal),
     /// This member has lost leadership. The outcome of its unanswered writes is unknown.
     StepsDown(GroupOrdinal),
-    /// The group was split. The second ordinal is the child's member here, if there is one.
+    /// The group with the first ordinal was split. The second ordinal is that of the new child group, or None if the
+    /// child has no member on this shard.
     Divided(GroupOrdinal, Option<GroupOrdinal>),
     /// A step of a table's creation or deletion arrived.
     Table {
         /// The sending shard.
         from: Peer,
-        /// The kind of step: an order from the system group's leader, or a shard's confirmation of an order.
+        /// The kind of step: a command from the system group's leader, or a shard's confirmation that it has carried
+        /// out such a command.
         step: StepKind,
         /// The table's id.
         table: TableId,
@@ -174,9 +177,10 @@ pub enum Event {
     Member(Peer, MemberStep),
     /// A probe of this node's clock, or the response to one, arrived.
     Clock(Peer, ClockStep),
-    /// Members of the group have different contents.
+    /// A comparison of the group's replicas has found that their contents differ.
     Differs(GroupOrdinal, Difference),
-    /// The member here has a chosen entry in this slot, and the group's leader has another entry there, or none.
+    /// The group's member on this shard has a chosen entry in the given slot, but the group's leader has a different
+    /// entry in that slot, or none.
     Contradicted(GroupOrdinal, Slot),
 }
 
@@ -287,7 +291,7 @@ impl Replication {
         &self.me
     }
 
-    /// Creates a founding member of a group here.
+    /// Creates, on this shard, one of the initial members of a new group.
     ///
     /// # Errors
     /// Returns [`Refused`] if the store rejects the group; nothing has changed then.
@@ -316,7 +320,7 @@ impl Replication {
         self.comparisons.forget(group);
     }
 
-    /// Stops all members here, because the shard's WAL has failed (**Rule (failed write or flush)**).
+    /// Stops all Paxos members on this shard, because the shard's WAL has failed (**Rule (failed write or flush)**).
     pub fn fail(&mut self, store: &mut Store, now: Nanos) {
         self.members.fail(store, now);
     }
@@ -406,14 +410,14 @@ impl Replication {
         }
     }
 
-    /// Hands out the outgoing buffers, and sets the next wake-up time.
+    /// Passes the links' outgoing buffers to the event loop through `fx`, and sets the next wake-up time.
     pub fn end_turn(&mut self, now: Nanos, fx: &mut Effects) {
         self.mesh.link_new_partners(&mut self.members, now);
         self.members.outbox.send(&mut self.mesh.links);
         self.mesh.links.flush(now, fx);
         let mesh = self.mesh.links.next_due().min(self.members.liveness.next_due());
-        // While comparisons are disabled, their due time stays in the past. Ignore it then, or the shard would never
-        // sleep.
+        // While comparisons of replicas are disabled, their due time stays in the past. Ignore that time while they are
+        // disabled, or the shard would never sleep.
         let compare = self.comparisons.next_due().filter(|_| self.mesh.features.comparisons);
         let flow = self.members.next_look();
         let waits = self.wal_check.waits();

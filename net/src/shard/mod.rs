@@ -19,7 +19,8 @@
 //! | `turn` | | the steps of one iteration of the event loop |
 //! | `commands`, `message` | | calls from the node and the simulator; messages from the node's other shards |
 //!
-//! [`Shard`] owns these objects, and lends each one the others that it needs.
+//! [`Shard`] owns the objects in the table's `state` column. When it calls one of them, it passes the others that the
+//! call needs as arguments.
 //!
 //! The shard makes no system calls and never blocks, so either io_uring or the simulator can drive it through
 //! [`Machine`]. Once its buffers have grown, a shard allocates nothing for a Put or a Get. Functions on the path of
@@ -74,7 +75,8 @@ pub struct ShardContext {
     pub ports: Vec<u16>,
     /// Seed of the shard's random numbers (table ids, hash seeds).
     pub random_seed: u64,
-    /// Wall-clock milliseconds since 1970 at shard-clock zero, until [`Shard::set_wall_clock`] corrects it.
+    /// The wall-clock time at which the shard's monotonic clock read zero, in milliseconds since 1970.
+    /// [`Shard::set_wall_clock`] can correct it later.
     pub unix_millis_at_zero: u64,
     /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
@@ -145,9 +147,9 @@ pub struct Shard {
     groups: Groups,
     control: Control,
     observer: Observer,
-    /// The Paxos members' events of this turn.
+    /// The events that the Paxos members have reported in this turn.
     events: Vec<Event>,
-    /// Pages that arrived since the last turn.
+    /// The B-tree pages whose disk reads have ended since the last turn.
     arrived: Vec<PageId>,
     /// The deadline for a stopping shard's leader transfers.
     hand_over_until: Option<Nanos>,
@@ -195,7 +197,7 @@ impl Shard {
 pub struct Shown<'a> {
     /// The name in the certificate.
     pub name: &'a str,
-    /// Whether the certificate may send admin commands.
+    /// Whether the certificate's holder may send admin commands.
     pub operates: bool,
     /// Whether the other end is a node, or another server with a node's certificate.
     pub is_node: bool,

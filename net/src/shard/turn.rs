@@ -263,8 +263,8 @@ impl Shard {
         let Some(replication) = self.groups.replication.as_deref_mut() else { return };
         if let Some(cluster) = &self.groups.context.cluster {
             let Clock(clock) = &cluster.clock;
-            // A lease that was valid for a read can have expired by now only if the thread was suspended during the
-            // turn.
+            // Check the leases against a fresh clock reading. The check fails only if the thread was suspended during
+            // the turn, so that a lease has expired after a read relied on it.
             let stand = replication.reads_stand(|| clock());
             self.requests.settle_leased(stand);
             if !stand {
@@ -286,8 +286,8 @@ impl Shard {
         );
     }
 
-    /// Stops the shard if a peer has shown that the WAL lost writes. The event loop that drives the shard then reopens
-    /// the store.
+    /// Stops the shard if a peer has seen a later state of this shard's WAL, which proves that the WAL has lost writes.
+    /// The event loop that drives the shard then reopens the store.
     fn stop_if_writes_were_lost(&self, fx: &mut Effects) {
         let has_lost_writes =
             matches!(self.groups.store.failure(), Some(StoreFailure::Forgotten { .. }));

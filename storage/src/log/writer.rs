@@ -9,13 +9,13 @@
 //!
 //! A store drives the writer as follows:
 //!
-//! 1. It calls [`LogWriter::append`] for each record of a turn, and queues whatever must wait for the record under the
-//!    returned position.
+//! 1. It calls [`LogWriter::append`] for each record of a turn. If an action must wait until the record is durable, the
+//!    store queues that action under the returned position.
 //!
 //! 2. It calls [`LogWriter::seal`] once at the end of the turn.
 //!
-//! 3. It calls [`LogWriter::done`] for each completion. Everything queued below [`LogWriter::durable_lsn`] may then
-//!    proceed.
+//! 3. It calls [`LogWriter::done`] for each completed disk write. The actions that are queued under positions below
+//!    [`LogWriter::durable_lsn`] may then proceed.
 //!
 //! 4. If a turn was idle and [`LogWriter::needs_marker`] is true, it waits a few milliseconds, and then calls
 //!    [`LogWriter::marker`].
@@ -152,7 +152,7 @@ struct Pending {
 struct InFlight {
     op: OpId,
     lsn: Lsn,
-    /// The WAL's durable point once this batch is durable.
+    /// The end of this batch, with its checksum. This becomes the WAL's durable point once the batch is durable.
     after: LogPoint,
     pool: Pool,
     finished: bool,
@@ -205,9 +205,9 @@ pub struct LogWriter {
 impl LogWriter {
     /// Creates a writer that continues where recovery ended. Everything below `trim_lsn` may be overwritten.
     ///
-    /// `op_base` marks this writer's disk operations (see [`LogWriter::owns`]). The caller supplies
-    /// [`LogConfig::buffers_wanted`] buffers of [`LogConfig::batch_bytes_max`] bytes each, and may have registered them
-    /// with its ring.
+    /// The ids of this writer's disk operations are derived from `op_base`, so that their completions can be recognized
+    /// (see [`LogWriter::owns`]). The caller supplies [`LogConfig::buffers_wanted`] buffers of
+    /// [`LogConfig::batch_bytes_max`] bytes each, and may have registered them with its io_uring.
     #[must_use]
     pub fn new(
         config: LogConfig,
@@ -435,8 +435,8 @@ impl LogWriter {
         }
     }
 
-    /// The header for a batch that follows the closed ones. Fields that are known only at submission are filled in
-    /// then.
+    /// Builds the header for the next batch, which follows the last closed batch. Some fields are known only when the
+    /// batch is submitted, and are filled in at that time.
     fn header(&self, kind: BatchKind, batch_bytes: u32) -> BatchHeader {
         let mut header = BatchHeader {
             shard: self.config.shard,
@@ -456,8 +456,8 @@ impl LogWriter {
         header
     }
 
-    /// Submits as many batches as may be in flight. The store calls this once at the end of every turn, including turns
-    /// that only brought completions.
+    /// Submits waiting batches to the disk, until the limit on batches in flight is reached. The store calls this once
+    /// at the end of every turn, including turns that only brought completions.
     pub fn seal(&mut self, out: &mut Vec<DiskOp>) {
         if self.failed.is_some() {
             return;
@@ -614,14 +614,14 @@ impl LogWriter {
         self.durable.lsn
     }
 
-    /// The point from which recovery would read the WAL after a checkpoint of all durable records. Such a checkpoint
-    /// stores it in its superblock.
+    /// The end of the durable part of the WAL, with the checksum needed to read on from there. A checkpoint that
+    /// contains all durable records stores this point in its superblock, and recovery starts to read the WAL at it.
     #[must_use]
     pub fn durable_point(&self) -> LogPoint {
         LogPoint { incarnation: self.incarnation, ..self.durable }
     }
 
-    /// End of everything appended, padding included.
+    /// The WAL position after everything that was appended so far, including padding.
     #[must_use]
     pub fn end_lsn(&self) -> Lsn {
         match &self.open {

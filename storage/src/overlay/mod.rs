@@ -19,7 +19,8 @@
 //! flight at the freeze, the chunk moves to the new active generation. The frozen index may keep pointing into that
 //! chunk. This is safe because a generation is always dropped before its successor.
 //!
-//! **Trims.** A generation also has ranges of deleted keys ([`Overlay::trim`]), which hide the entries in them.
+//! **Trims.** A generation also stores *trims*: deletions of whole key ranges ([`Overlay::trim`]). A trim hides the
+//! entries whose keys lie in its range.
 //!
 //! **Invariants**
 //! - A chunk belongs to the newest generation that points, or may come to point, into it.
@@ -75,11 +76,11 @@ const _: () = assert!(
 /// The overlay's sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverlayConfig {
-    /// The memory of each of the two generations. It must hold a few of the largest entries, or those are always
-    /// rejected.
+    /// The memory limit of each of the two generations. It must be large enough for a few of the largest entries.
+    /// Otherwise such entries are always rejected.
     pub generation_bytes_max: usize,
-    /// Size of the arena's chunks, at most [`CHUNK_BYTES_MAX`]. Entries over a quarter of it get
-    /// chunks of their own.
+    /// The size of the arena's chunks, at most [`CHUNK_BYTES_MAX`]. An entry that is larger than a quarter of this size
+    /// gets a chunk of its own.
     pub chunk_bytes: usize,
 }
 
@@ -128,9 +129,9 @@ pub struct Fill {
     pub frozen: f64,
 }
 
-/// The hash of a group's key, under which the overlay and [`InFlight`] store the key. Its seed is the encoded key's
-/// prefix: a hash of the partition key under a secret. Clients do not know the seed, so they cannot choose keys that
-/// collide.
+/// The hash of a group's key, under which the overlay and [`InFlight`] store the key. The hash function is seeded with
+/// the encoded key's first eight bytes, which are themselves a hash of the partition key under a secret. Clients do not
+/// know that seed, so they cannot choose keys that collide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyHash(u64);
 
@@ -167,9 +168,9 @@ pub struct Frozen {
 
 /// One generation: its keys, and the chunks that are freed with it.
 struct Generation {
-    /// Every key's first entry, in key order.
+    /// The ordered index. For each key, it points to the first entry that this generation has applied for the key.
     index: Index,
-    /// Every key's latest entry, by hash.
+    /// The hash table for point reads. For each key, it points to the key's latest entry in this generation.
     points: Points,
     trims: Trims,
     chunks: Vec<u32>,
@@ -273,7 +274,7 @@ impl Overlay {
         Ok(staged)
     }
 
-    /// Like [`stage`](Self::stage), even if the generation is full.
+    /// Like [`stage`](Self::stage), but stages the entry even if the active generation is full.
     #[inline]
     pub fn stage_unbounded(
         &mut self,
@@ -304,7 +305,8 @@ impl Overlay {
         bytes <= self.config.generation_bytes_max
     }
 
-    /// The entry behind a handle that is staged, or that was applied and not yet merged.
+    /// Returns the entry that the handle `staged` refers to. The entry must still be staged, or be applied and not yet
+    /// merged.
     #[must_use]
     pub fn staged(&self, staged: Staged) -> EntryRef<'_> {
         self.arena.entry(staged)
@@ -530,12 +532,13 @@ impl Overlay {
         cursor.advance(self);
     }
 
-    /// The slot of the frozen generation's first entry for the cursor's key.
+    /// The slot of the oldest entry that the frozen generation has for the cursor's key. None if the cursor is at the
+    /// end.
     pub fn frozen_first_slot(&self, cursor: &FrozenCursor) -> Option<Slot> {
         cursor.first().map(|first| self.arena.entry(first).slot)
     }
 
-    /// The entry at the cursor.
+    /// The latest frozen entry for the cursor's key. None if the cursor is at the end.
     pub fn frozen_peek(&self, cursor: &mut FrozenCursor) -> Option<EntryRef<'_>> {
         cursor.peek(self)
     }
@@ -559,7 +562,8 @@ impl Overlay {
         self.drop_range(group, &[], None);
     }
 
-    /// Forgets a group's applied entries from `first` on and before `end`.
+    /// Removes a group's applied entries from both generations, for the keys from `first` (inclusive) to `end`
+    /// (exclusive). An `end` of None means no upper bound.
     pub fn drop_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
         self.drop_active_range(group, first, end);
         self.frozen.remove_range(&self.arena, group, (first, end));

@@ -1,7 +1,8 @@
 //! Direct access to one group's rows. This module stages writes in memory. For state transfer, it also scans rows, and
 //! makes writes that bypass the WAL.
 //!
-//! Rebuilds and catch-up use this module. A direct write passes the same memory and disk admission as an entry, and
+//! Replica rebuilds use this module, and so does catch-up, which applies entries from the WAL to a replica whose data
+//! is behind its log. A write that bypasses the WAL passes the same checks for memory and disk space as a log entry. It
 //! becomes durable with the next checkpoint.
 
 use std::ops::Bound;
@@ -68,7 +69,8 @@ impl<'a> GroupItems<'a> {
         KeyHash::of(self.groups.in_overlay(self.group), key)
     }
 
-    /// The key ranges in which the group has rows, ascending.
+    /// The key ranges in which the group can have rows, ascending: that of its reserved rows, if it has any, and that
+    /// of its items. Each range is an inclusive first key and an exclusive end, where None means no upper bound.
     pub(super) fn spans(&self) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> + use<> {
         let has_reserved = self.groups.get(self.group).has_reserved;
         self.groups.spans(self.group).into_iter().skip(usize::from(!has_reserved))
@@ -99,7 +101,8 @@ impl<'a> GroupItems<'a> {
         self.pages.prefetch(page, self.disk);
     }
 
-    /// Whether the page's last read has failed. If so, the page is recorded as suspect for this group.
+    /// Returns whether the last read of `page` has failed. If so, also reports the page as possibly corrupt for this
+    /// group, which can lead to a repair.
     pub(super) fn report_if_unreadable(&self, page: PageRef) -> bool {
         let is_unreadable = self.pages.is_unreadable(page);
         if is_unreadable {
@@ -169,9 +172,10 @@ impl<'a> GroupItems<'a> {
             )
         });
         let staged = match reserved {
-            // There is no space for the commit yet. A leader (`Claim::Growth`) rejects the lock. A follower rejects it
-            // only while its pages file can still grow. If its disk is full, it takes the lock without a reservation,
-            // so that it does not block the group's log.
+            // The disk space for the lock's commit could not be reserved. A leader, whose entries have `Claim::Growth`,
+            // then rejects the lock. A follower rejects the lock only while its pages file can still grow. If the
+            // follower's disk is full, it accepts the lock without a reservation, so that it does not block the group's
+            // log.
             Err(blocks) if claim == Claim::Growth || !self.pages.is_disk_full() => {
                 Err(self.pages.lack_run(blocks.into(), claim))
             }
@@ -237,7 +241,7 @@ impl<'a> GroupItems<'a> {
         self.write_with(slot, Write { key, item }, Claim::Growth)
     }
 
-    /// Writes a row's own value again, so that the next checkpoint replaces its pages.
+    /// Writes a row again with its unchanged value, so that the next checkpoint replaces the pages that hold it.
     pub(super) fn rewrite(&mut self, row: Write<'_>) -> Result<(), Refused> {
         let (runs, slot) = (Runs::of(row.key, row.item), self.member().applied());
         self.admit(row, runs, Claim::Growth)?;
@@ -255,7 +259,8 @@ impl<'a> GroupItems<'a> {
         Ok(())
     }
 
-    /// Applies an entry's writes, all or none. The pacer may reject the entry, as it does a client's write.
+    /// Applies all of a log entry's writes, or none of them. The write pacer may reject the entry, just as it may
+    /// reject a client's write.
     pub(super) fn apply(&mut self, slot: Slot, entry: Entry<'_>, wal: &Wal) -> Result<(), Refused> {
         self.checkpointer.admit_at_pace(self.groups.tenant(self.group), wal, self.memtable)?;
         match entry {

@@ -113,7 +113,7 @@ pub use wal::{Ticket, Wal};
 pub use wal_reader::{PastEntries, WalReader};
 pub use write::{AcceptedEntry, MemberDescriptor};
 
-/// Sizes and pace of one shard's storage.
+/// The memory and WAL sizes of one shard's store, and the timing of its checkpoints.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
     /// The log's geometry and limits.
@@ -124,9 +124,9 @@ pub struct StoreConfig {
     pub cache_bytes: usize,
     /// The time after which the next checkpoint begins, if anything has changed.
     pub checkpoint_interval_nanos: u64,
-    /// The percentage of the active generation's memory at which a checkpoint begins.
+    /// A checkpoint begins when the overlay's active generation has used this percentage of its memory.
     pub overlay_fill_percent: u8,
-    /// The percentage at which a checkpoint begins, of the WAL space that clients' writes may use. The WAL always keeps
+    /// A checkpoint begins when this percentage of the WAL space for clients' writes is in use. The WAL always keeps
     /// the writes of two checkpoints. So in the steady state, a checkpoint begins each time that half of this
     /// percentage has been written.
     pub log_fill_percent: u8,
@@ -167,7 +167,7 @@ impl StoreConfig {
     }
 }
 
-/// The advice in every error about a full disk.
+/// The advice that every error message about a full disk includes.
 pub const HOW_TO_FREE_SPACE: &str = "add disk space, or delete items, an index or a table, or disable a stream, which keeps deleted items";
 
 /// Why the store rejected a write. The write had no effect.
@@ -250,7 +250,7 @@ impl Work {
     }
 }
 
-/// The number of writes in flight for which the store preallocates.
+/// The number of writes in flight for which the store allocates memory in advance.
 const WRITES_IN_FLIGHT: usize = 16_384;
 
 /// The entry size that [`Store::has_room`] checks for: a key and an item of about a kibibyte.
@@ -286,7 +286,8 @@ pub struct Store {
     pub holes: HolePuncher,
     /// Tracks corruption until it is repaired.
     pub repair: Repair,
-    /// Events for the replicas.
+    /// What the store has to report to the Paxos replicas, such as records that have become durable and slots that were
+    /// applied.
     pub reports: Reports,
     /// The disk operations that are queued or in flight.
     pub disk: DiskQueue,
@@ -304,7 +305,7 @@ impl Store {
         self.config.log.shard
     }
 
-    /// Whether this is the shard's first start, so that it has made no promises yet.
+    /// Whether this is the shard's first start, which implies that none of its members has made a Paxos promise before.
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.is_new
@@ -318,7 +319,8 @@ impl Store {
         if self.disk.has_failed() || self.disk.is_closing() {
             return true;
         }
-        // A write is waiting for the pages file to grow by a range of contiguous blocks.
+        // Report no space while an earlier write still waits for the pages file to grow by a range of contiguous
+        // blocks.
         if self.pages.run_wanted() > 0 && !self.pages.is_disk_full() {
             return false;
         }
@@ -391,8 +393,9 @@ impl Store {
             self.step_transfers(now, &mut work);
             self.step_checkpoint(now, &mut work);
             let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
-            // Free the memory of abandoned entries here. Writes that wait for memory stage nothing, so no other code
-            // would free it for them.
+            // If the overlay is full, free the memory of abandoned entries (those that will never be chosen). This must
+            // happen in the turn, because writes that wait for memory do not call the staging code, which would
+            // otherwise free it.
             let is_full = !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES);
             work.run_again |= is_full && memtable.reclaim_memory();
             lock_scan::step(now, &mut work, groups, memtable, pages, receiver, disk);

@@ -14,7 +14,8 @@
 //! ```
 //!
 //! The store handles slots, ballots and bytes. It sees no messages and makes no consensus decisions. A *storage
-//! replica* applies entries when they are chosen. A *log replica* releases them then, and keeps only its log.
+//! replica* applies an entry to its data when the entry is chosen. A *log replica* has no data: it *releases* a chosen
+//! entry from memory, and keeps it only in the WAL.
 //!
 //! **Admission.** A Put is throttled or rejected when it is staged, in [`Store::stage`]. It needs the write pacer's
 //! permission, memory, WAL space for its record, and disk space for its merge into the tree. An admitted entry is never
@@ -61,7 +62,7 @@ pub struct MemberDescriptor<'a> {
     pub role: MemberRole,
     /// The group's first configuration, if this is one of its initial members. None for a member that joins later.
     pub configuration: Option<Configuration>,
-    /// The description of the group that the shard supplies. The store keeps these bytes without interpreting them.
+    /// The shard's description of the group. The store keeps these bytes without interpreting them.
     pub payload: &'a [u8],
 }
 
@@ -102,9 +103,9 @@ impl Store {
         )
     }
 
-    /// Runs `stage` for an entry that replaces another in a slot that the replica already holds. Such an entry is
-    /// admitted even if unchosen entries fill the memory. Those entries are freed only when they are replaced, so
-    /// waiting for memory would be a deadlock.
+    /// Calls `stage`, which must stage an entry that replaces another entry in a slot that the replica already holds.
+    /// The new entry is admitted even if unchosen entries fill the memory. Those unchosen entries are freed only when
+    /// they are replaced, so waiting for memory would be a deadlock.
     pub fn stage_replacement<T>(&mut self, stage: impl FnOnce(&mut Store) -> T) -> T {
         self.memtable.is_replacing = true;
         let staged = stage(self);
@@ -123,8 +124,8 @@ impl Store {
     /// # Errors
     /// Returns [`Refused`] if the store does not admit the entry; nothing is staged then.
     pub fn stage_split(&mut self, group: GroupOrdinal, split: &[u8]) -> Result<Handle, Refused> {
-        // A split entry writes nothing to the tree and needs no disk blocks. So it gets `Claim::Release`, which a full
-        // disk never rejects.
+        // A split entry writes nothing to the tree and needs no disk blocks. So it is staged with `Claim::Release`, the
+        // class of entries that the store admits even on a full disk.
         self.stage_entry(group, &[], Some(split), Runs::default(), Claim::Release)
     }
 
@@ -185,7 +186,8 @@ impl Store {
         )
     }
 
-    /// Translates a failed append. A full WAL also hastens the next checkpoint.
+    /// Converts the error of a failed WAL append into the reason for rejecting the write. If the WAL is full, also
+    /// makes the next checkpoint begin sooner.
     pub(super) fn log_refused(&mut self, error: AppendError) -> Refused {
         match error {
             AppendError::TooLarge { bytes, .. } => Refused::TooLarge { bytes: bytes as usize },
@@ -210,7 +212,8 @@ impl Store {
         self.append_or_queue(group, Append::Id(id));
     }
 
-    /// Logs that the member's entries begin after `base`, with the configuration `at`. Later entries stay.
+    /// Logs that the member's log now begins after the slot `base`. `at` is the group's configuration as of that slot.
+    /// The member keeps its entries after `base`.
     pub fn persist_base(
         &mut self,
         group: GroupOrdinal,
@@ -268,8 +271,9 @@ impl Store {
         self.append_or_queue(group, Append::Id(id));
     }
 
-    /// Logs that the slots up to `slot` are chosen, unless that is logged already. The entry of `slot` must have left
-    /// memory. Returns false while records are still queued for the WAL, because this one may be among them.
+    /// Writes a WAL record which says that the slots up to `slot` are chosen, unless an earlier record says so. The
+    /// entry of `slot` must already be applied, or released by a log replica. Returns true if no record is waiting in
+    /// the WAL's queue, so that this record is certain to be appended. Returns false otherwise.
     pub(super) fn log_chosen(&mut self, group: GroupOrdinal, slot: Slot) -> bool {
         let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
         if slot > member.noted {
@@ -360,9 +364,9 @@ impl Store {
         ) {
             self.apply_split(group, slot, &split, follows);
         }
-        // Log that the latest configuration entry is chosen. A member that restarted without knowing this would also
-        // need a majority of the previous configuration. That configuration may have had only two voters, both of which
-        // would then be needed.
+        // Log that the latest configuration entry is chosen. A member that restarted without knowing this would need a
+        // majority of the previous configuration as well as of the new one. If the previous configuration had only two
+        // voters, that majority would need both of them.
         let member = self.groups.member(group);
         if let Some(active) = member.configuration_after(member.released()) {
             self.log_chosen(group, active.slot);
@@ -406,13 +410,14 @@ impl Store {
         self.reports.note_split(Divided { parent, slot, child: None });
     }
 
-    /// Reports a member that a split has created, and logs its creation before any other record of it.
+    /// Reports that a split of `parent` has created the member `child`. Also logs the child's creation in the WAL,
+    /// before any other record of the child.
     pub(super) fn announce_child(&mut self, parent: GroupOrdinal, child: GroupOrdinal) {
         let birth = self.groups.get(child).birth.as_ref().expect("it was just made");
         self.reports.note_split(Divided { parent, slot: birth.slot, child: Some(child) });
         if self.groups.is_behind(child) {
-            // The child has no items on this shard. Catch-up finds that the WAL cannot supply them, and reports that
-            // the child needs a snapshot.
+            // The child has no items on this shard, so pass it to the catch-up task. That task finds that the WAL
+            // cannot supply the items, and reports that the child needs a snapshot.
             self.catch_up.add(child);
         }
         self.append_or_queue(child, Append::Birth);
@@ -465,8 +470,9 @@ impl Store {
         Claim::REJECTABLE.into_iter().take_while(rejects).last()
     }
 
-    /// A coarse measure of how far the members' retained log entries exceed the part of the WAL that they may always
-    /// occupy. It is 0 within that part. When it rises, the caller should look for entries to trim.
+    /// A coarse measure of the WAL space that the members' retained log entries take beyond their allowance, which is
+    /// the part of the WAL that they may always occupy. The result is 0 while they stay within the allowance. When the
+    /// result rises, the caller should look for entries to trim.
     #[must_use]
     pub fn history_level(&self) -> u64 {
         self.compactor.history_level(&self.groups)

@@ -18,7 +18,7 @@ use crate::prefetch::touch_lines;
 /// The result of a point lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup<'c> {
-    /// The item, in the cache's frame.
+    /// The item's bytes, borrowed from the page cache.
     Found(&'c [u8]),
     /// The item is in an overflow extent, which [`overflow`] reads.
     FoundOverflow(OverflowRef),
@@ -45,8 +45,8 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     }
 }
 
-/// How far `keys_near` looks on each side of a key, in bytes of items. Replicas split their leaves at different keys,
-/// but a row within this distance is probably in the key's leaf on all of them.
+/// How far `keys_near` looks on each side of a key, measured in bytes of items. The distance is short because replicas
+/// split their leaves at different keys. A row this close to the key is probably in the key's leaf on every replica.
 const NEAR_BYTES: usize = 1_500;
 /// The most keys that [`keys_near`] returns, which bounds the extra work of one write.
 const NEAR_KEYS_MAX: usize = 4;
@@ -209,7 +209,7 @@ pub struct Cursor {
     lower: Vec<u8>,
     /// The exclusive upper bound. None means the end of the tree.
     upper: Option<Vec<u8>>,
-    /// The last entry's key.
+    /// The key of the entry that the cursor has yielded last.
     key: Vec<u8>,
     /// Whether an entry was yielded since the bounds were set.
     started: bool,
@@ -244,7 +244,8 @@ impl Cursor {
         self.path.clear();
     }
 
-    /// Skips the keys from `first` on and before `end`. That range must include the last entry's key.
+    /// Skips the keys from `first` (inclusive) to `end` (exclusive). That range must include the key that the cursor
+    /// has yielded last.
     pub fn skip(&mut self, first: &[u8], end: &[u8]) {
         match self.direction {
             Direction::Forward => end.clone_into(&mut self.lower),
@@ -376,7 +377,7 @@ impl Cursor {
                 Direction::Backward => index.checked_sub(1),
             };
             if let Some(next) = next {
-                // Past the range's end there is nothing to read.
+                // Stop if the next child lies entirely outside the cursor's range, so that its page is not read.
                 if self.direction == Direction::Forward
                     && self.upper.as_deref().is_some_and(|key| view.compare(next, key).is_ge())
                 {
@@ -393,7 +394,8 @@ impl Cursor {
         };
         // Descend to a leaf of that child: the first leaf when going forward, and the last when going backward.
         loop {
-            // After a miss, the cursor finds its place again by key.
+            // If a page is not cached, the path stays incomplete. Clear `positioned`, so that the next step searches
+            // for the cursor's key from the root.
             let view =
                 self.view(cache, self.path.len(), page).inspect_err(|_| self.positioned = false)?;
             let forward = self.direction == Direction::Forward;
@@ -407,7 +409,8 @@ impl Cursor {
         }
     }
 
-    /// A key in the cursor's range that leads to the missing page, after a forward cursor has returned `Missing`.
+    /// Returns a key in the cursor's range whose lookup would reach the uncached page. Call this after a forward cursor
+    /// has returned `Missing`.
     #[must_use]
     pub fn key_of_missing(&self, cache: &PageCache) -> Vec<u8> {
         let mut key = self.lower.clone();

@@ -1,4 +1,5 @@
-//! Verifies the signatures of access keys and sessions.
+//! Verifies the SigV4 signatures of requests. A request is signed with an access key, or with the temporary credentials
+//! of a session.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,18 +16,20 @@ use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response, split};
 use crate::sts;
 
-/// The sessions that a verifier remembers. Another one costs the work of unsealing its token.
+/// The most sessions (temporary credentials) that a verifier caches. For a session that is not cached, the verifier
+/// must unseal the session token again.
 const SESSIONS_MAX: usize = 4096;
 
 /// Checks SigV4 signatures against the cluster's access keys and sessions.
 #[derive(Default)]
 pub struct Verifier {
     directory: Directory,
-    /// By access key id, each with its token.
+    /// The cached sessions, by the access key id of their temporary credentials. Each value is the session token, and
+    /// the credential that was unsealed from that token.
     sessions: HashMap<String, (String, Credential)>,
 }
 
-/// A secret, and whose it is.
+/// The secret of an access key or of a session, and the principal that owns the secret.
 pub(super) struct Credential {
     secret: Secret,
     pub(super) principal: Arc<Principal>,
@@ -48,7 +51,7 @@ pub(super) fn token(request: &Request) -> Option<&str> {
 }
 
 impl Verifier {
-    /// A verifier that accepts exactly these keys, which have no policies.
+    /// Creates a verifier that accepts exactly the access keys in `keys`. No policies are attached to those keys.
     #[must_use]
     pub fn new(keys: &[AccessKey]) -> Verifier {
         let mut verifier = Verifier::default();
@@ -56,7 +59,8 @@ impl Verifier {
         verifier
     }
 
-    /// Applies changes of the access list.
+    /// Applies changes of the cluster's access list, which holds the access keys, roles, policies and token issuers.
+    /// Also empties the cache of sessions.
     pub fn apply(&mut self, changes: &[Change]) {
         self.directory.apply(changes.iter());
         self.sessions.clear();
@@ -68,8 +72,10 @@ impl Verifier {
         self.directory.keys.len()
     }
 
-    /// Returns the signer of a request of the DynamoDB API. The error is the HTTP response to any other request: one
-    /// without a valid signature, or a call of STS.
+    /// Verifies the signature of a DynamoDB API request, and returns the caller who signed the request. `Err` holds a
+    /// finished HTTP response for the router to send. That response is a denial if the signature is invalid. If the
+    /// request is a call of the Security Token Service (STS), this function executes the call, and `Err` holds its
+    /// response.
     pub fn verify(
         &mut self,
         request: &Request,
@@ -132,7 +138,8 @@ impl Verifier {
             let (claims, sealed) = unsealed.filter(|it| it.1.id == id).ok_or_else(unknown)?;
             let principal = self.directory.session(claims).ok_or_else(unknown)?;
             if self.sessions.len() >= SESSIONS_MAX {
-                // The map's order is random, so this drops a random half.
+                // The cache is full, so evict every second session. A `HashMap` iterates in random order, so a random
+                // half is evicted.
                 let mut keeps = false;
                 self.sessions.retain(|_, _| {
                     keeps = !keeps;

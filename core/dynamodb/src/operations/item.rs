@@ -97,7 +97,7 @@ struct Write {
     is_legacy: bool,
     report: Report,
     metrics: CollectionMetrics,
-    /// The response so far.
+    /// The part of the response's JSON body that has been built so far.
     body: ObjectWriter,
 }
 

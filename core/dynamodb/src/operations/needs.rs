@@ -1,8 +1,11 @@
-//! What an operation asks of the [decision](crate::auth): an action on a resource, with the keys and attributes that it
-//! reaches. A batch or a transaction asks once for each member.
+//! Describes an operation for the authorization [decision](crate::auth). A *need* is one permission that an operation
+//! requires: an action on a resource, together with the partition keys and attributes that the action accesses. A batch
+//! or a transaction has one need for each request in it.
 //!
-//! **Rule (fail closed).** A condition on keys or attributes holds for every way to name or return one. So a request
-//! that returns whole items, or items that it does not name, has [`Values::Unbounded`] for them.
+//! **Rule (fail closed).** A policy's condition on partition keys or attributes must cover every way in which a request
+//! can name or return a key or an attribute. A request that returns whole items accesses attributes that it does not
+//! name, and a scan accesses keys that it does not name. Such attributes or keys are reported as [`Values::Unbounded`],
+//! which makes the condition count against the request.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -36,15 +39,16 @@ pub(crate) enum Objection {
     UnknownTags(String),
 }
 
-/// Puts an operation's needs to the policies of its caller.
+/// Checks the permissions that an operation requires (its `Need`s) against the rights and policies of the caller.
 pub(crate) struct Asker<'a> {
     pub(crate) authority: &'a Authority,
     pub(crate) context: &'a Context,
     /// The operation's name.
     pub(crate) name: &'a str,
     pub(crate) right: Option<Right>,
-    /// Whether the tables were found, and the request fits them. Otherwise the call fails in any case, and the decision
-    /// only chooses between that error and a denial.
+    /// Whether the request's tables were found, and the request is valid for them. If false, the call fails in any
+    /// case. The authorization check then only decides whether the client gets the original error or an access-denied
+    /// error.
     pub(crate) is_valid: bool,
     /// The steps that the decisions have taken so far.
     pub(crate) steps: Cell<usize>,
@@ -52,29 +56,33 @@ pub(crate) struct Asker<'a> {
     pub(crate) tagged_table_id: Cell<Option<u64>>,
 }
 
-/// The partition keys that a request reaches.
+/// The partition key values that a request accesses, which policies can test.
 #[derive(Debug, Default)]
 pub(super) enum Keys<'a> {
-    /// The request is about no item.
+    /// The request accesses no item.
     #[default]
     None,
-    /// One value, as in every table.
+    /// A single partition key value. A table's partition key always consists of one attribute.
     One(Cow<'a, str>),
-    /// The values of the attributes of an index's partition key.
+    /// One value for each attribute of the partition key. An index's partition key can consist of several attributes.
     Parts(Vec<Cow<'a, str>>),
     All,
-    /// The request reads nothing before it is decided again.
+    /// The keys are not known yet, for example because the table or index has not been found. The request reads no item
+    /// until it has been authorized again with its keys.
     Pending,
 }
 
-/// One action on one resource.
+/// One permission that an operation requires: an action on a resource, with the facts about the request that a policy's
+/// conditions can test.
 #[derive(Debug)]
 pub(super) struct Need<'a> {
     pub(super) action: Action,
     pub(super) table: &'a str,
-    /// What follows the table in the ARN, such as `index` and the index's name.
+    /// The part of the resource's ARN after the table name, as (kind, name), such as `index` and the index's name. None
+    /// if the resource is the table itself.
     pub(super) part: Option<(&'static str, &'a str)>,
-    /// The right that suffices, and its table. None if any key with rights may act.
+    /// The access key right that permits the action without a policy, and the table on which the key must have that
+    /// right. None if the action is permitted to every access key that has any right.
     pub(super) right: Option<(Right, &'a str)>,
     pub(super) keys: Keys<'a>,
     /// The top-level attributes that the request names or returns.
@@ -121,7 +129,8 @@ impl<'a> Need<'a> {
         self
     }
 
-    /// The need concerns one item, whose key is among these encoded attributes.
+    /// Restricts the need to one item. `attributes` is an encoded item or key, which contains the item's partition key.
+    /// All its attributes count as named by the request.
     pub(super) fn item(mut self, table: Option<&TableRecord>, attributes: &'a [u8]) -> Need<'a> {
         let item = ItemRef::trusted(attributes);
         self.attributes.extend(item.iter().map(|(name, _)| name));
@@ -135,13 +144,15 @@ impl<'a> Need<'a> {
         self
     }
 
-    /// The need is a read of the attributes that were named, or without a projection of all.
+    /// Marks the need as a read. With a projection, the read returns only the attributes that the request names.
+    /// Without a projection, it returns all attributes.
     pub(super) fn projecting(self, has_projection: bool) -> Need<'a> {
         let select = Some(if has_projection { "SPECIFIC_ATTRIBUTES" } else { "ALL_ATTRIBUTES" });
         Need { select, returns_all: !has_projection, ..self }
     }
 
-    /// The same for a page, after [`Need::paging`]. An absent `Select` counts as its effective value.
+    /// Records which attributes a page of a Query or Scan returns. Must be called after [`Need::paging`]. If the
+    /// request has no `Select` parameter, policies see the default value that takes effect instead.
     pub(super) fn selecting(
         self,
         asker: &Asker<'a>,
@@ -162,7 +173,8 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// The need is a write or a check. An item that a failed condition returns counts as `ALL_OLD`.
+    /// Records the `ReturnValues` of a write or of a condition check. `old_on_failure` means that a failed condition
+    /// returns the old item, which policies see as `ALL_OLD`.
     pub(super) fn returning(self, values: ReturnValues, old_on_failure: bool) -> Need<'a> {
         let both: &[&str] = match values {
             ReturnValues::None if old_on_failure => &["ALL_OLD"],
@@ -177,7 +189,8 @@ impl<'a> Need<'a> {
         Need { return_values: if old_on_failure { both } else { &both[..1] }, returns_all, ..self }
     }
 
-    /// The need is this write. The caller adds the attributes of its condition.
+    /// Records what `write` accesses: its item's key, the attributes that it names, and the values that it returns. The
+    /// caller must add the attributes that the write's condition uses.
     pub(super) fn writing(self, table: Option<&TableRecord>, write: &'a WriteRequest) -> Need<'a> {
         let need = self
             .item(table, &write.attributes)
@@ -188,8 +201,9 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// The need is a page of the call's table or of an index, with a key condition unless it is a scan. A page also
-    /// returns the key attributes, in `LastEvaluatedKey`.
+    /// Marks the need as one page of a Query or Scan, on the call's table or on `index`. `key` is the key condition of
+    /// a Query, and None for a Scan. The key attributes count as accessed, because a page returns them in
+    /// `LastEvaluatedKey`.
     pub(super) fn paging(
         mut self,
         asker: &Asker<'a>,
@@ -214,7 +228,8 @@ impl<'a> Need<'a> {
     }
 }
 
-/// A key's value as a policy has it.
+/// Converts the value of a key attribute to the text with which policies compare it. Binary values become Base64. None
+/// for a type that a key cannot have.
 pub(super) fn key_text(value: &Value) -> Option<Cow<'_, str>> {
     match value {
         Value::S(text) => Some(text.into()),
@@ -224,7 +239,8 @@ pub(super) fn key_text(value: &Value) -> Option<Cow<'_, str>> {
     }
 }
 
-/// The condition keys of one need.
+/// Supplies the values of IAM condition keys, such as `dynamodb:LeadingKeys`, while policies are evaluated for one
+/// `Need`.
 struct Asking<'a> {
     asker: &'a Asker<'a>,
     need: &'a Need<'a>,
@@ -286,7 +302,9 @@ impl Facts for Asking<'_> {
             (Key::ResourceTag(name), _) => self.resource_tag(name),
             (Key::TagKeys, _) => Values::Many(&need.tag_keys),
             (Key::RequestTag(name), _) => {
-                // A table's tags can differ only in case, which a policy cannot tell apart.
+                // A request can have two tags whose keys differ only in case. Policies ignore the case of tag keys, so
+                // they cannot tell which tag is meant. The value is then `Unbounded`, which makes the condition count
+                // against the request.
                 let mut tags = need.tags.iter().filter(|it| it.0.to_lowercase() == *name);
                 match (tags.next(), tags.next()) {
                     (tag, None) => tag.map(|it| &*it.1).into(),
@@ -299,18 +317,18 @@ impl Facts for Asking<'_> {
 }
 
 impl<'a> Asker<'a> {
-    /// The record at this place of [`Operation::table_names`], unless the request is invalid.
+    /// The record of the table with the index `place` in [`Operation::table_names`]. None if the request is invalid.
     pub(super) fn table(&self, place: usize) -> Option<&'a TableRecord> {
         self.context.tables.get(place).filter(|_| self.is_valid).map(AsRef::as_ref)
     }
 
-    /// The action that has the operation's name.
+    /// The policy action that has the same name as the operation.
     pub(super) fn action(&self) -> Action {
         Action::named(self.name)
             .expect("transactions and statements name the actions of their members")
     }
 
-    /// The last part of the need's ARN.
+    /// The resource part of the need's ARN, such as `table/Orders` or `table/Orders/index/ByDate`.
     pub(super) fn resource(&self, need: &Need<'_>) -> String {
         let table = self.context.namespace.unqualified(need.table);
         match need.part {
@@ -350,7 +368,8 @@ impl<'a> Asker<'a> {
         ))
     }
 
-    /// Asks for the operation's own action on each table for which it needs a right. `adjust` completes each need.
+    /// Checks that the caller may perform the action named after the operation, on each table on which the operation
+    /// needs a right. `adjust` adds the operation's own details to each `Need` before the check.
     pub(super) fn ask_for_tables<'o>(
         &self,
         operation: &'o (impl Operation + ?Sized),
@@ -358,7 +377,8 @@ impl<'a> Asker<'a> {
     ) -> Asked {
         use Action::{DescribeStream, GetRecords, GetShardIterator, ListStreams};
         let action = self.action();
-        // A shard iterator can be rewritten to name any stream of its table, so policies do not tell those apart.
+        // Stream actions are checked against `stream/*` instead of a particular stream. A client can edit a shard
+        // iterator to name any stream of its table, so a permission for only one stream could not be enforced.
         let part = matches!(action, DescribeStream | GetRecords | GetShardIterator | ListStreams)
             .then_some(("stream", "*"));
         let on_all = Need { part, right: None, ..Need::new(action, Right::Describe, "*") };

@@ -28,7 +28,7 @@ struct Restore {
     is_created: bool,
 }
 
-/// The new table, and how it differs from its source.
+/// The table that a restore creates: its name, and the settings that override those of the source table.
 #[derive(Debug)]
 struct Target {
     name: String,
@@ -145,8 +145,8 @@ impl Operation for Restore {
             if self.target.on_demand_max.iter().flatten().any(|units| *units > 0) {
                 table.check_extended()?;
             }
-            // The restore of a small table may be complete already. The response says CREATING anyway, because routers
-            // may not serve the table yet, and only DescribeTable checks that they do.
+            // The restore of a small table may be complete already, but some routers may not serve the table yet. Only
+            // DescribeTable checks that the routers do. So this response always reports CREATING.
             table.record.status = TableStatus::Creating;
             return Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })));
         }

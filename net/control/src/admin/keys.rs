@@ -1,4 +1,4 @@
-//! The commands about access keys, and the list of keys that servers before cluster version 17 poll.
+//! The admin commands that manage access keys, and the key list that servers poll before cluster version 17.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,8 @@ pub enum KeyCommand {
         /// The key's id.
         id: String,
     },
-    /// Changes whether the SDKs' invocation ids identify a key's retried writes. Since cluster version 17.
+    /// Sets whether routers use the invocation ids that AWS SDKs send to recognise retries of the writes signed with
+    /// this access key. Since cluster version 17.
     SetRetryIds {
         /// The key's id.
         id: String,
@@ -33,7 +34,8 @@ pub enum KeyCommand {
     Fetch {
         /// The revision of the key list that the caller already has.
         revision: Option<u64>,
-        /// Asks for the changes of the access list that follow this revision instead. An older server ignores it.
+        /// If set, requests the changes after this revision of the access list (all access keys, roles, policies and
+        /// issuers), instead of the key list. A server of an older release ignores this field.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         after: Option<u64>,
     },
@@ -49,19 +51,22 @@ pub struct KeyList {
     pub revision: u64,
     /// How long ago the system group's leader confirmed this revision.
     pub age_millis: u64,
-    /// The keys. None if the caller has this revision, or if the leader cannot unwrap the secrets.
+    /// The access keys. None if the caller already has this revision, or if the leader cannot decrypt the keys'
+    /// secrets.
     pub keys: Option<Vec<AccessKey>>,
-    /// A revision and the ids of its keys, from a leader that cannot unwrap the secrets. A key of an earlier revision
-    /// that is missing here was revoked.
+    /// A revision, and the ids of all access keys that exist at that revision. A leader sends this instead of `keys` if
+    /// it cannot decrypt the secrets. The caller can then still detect revocations: a key that it has from an earlier
+    /// revision was revoked if its id is not in the set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining: Option<(u64, BTreeSet<String>)>,
-    /// Whether the drives of all nodes are encrypted. The flag changes only with the revision.
+    /// Whether the drives of all nodes are encrypted. The flag changes only when `revision` changes too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drives_encrypted: bool,
 }
 
 impl KeyList {
-    /// The current list, for a caller that has the revision `known`.
+    /// Builds the response for a caller that already has the revision `known`. The response omits the keys if `known`
+    /// is the current `revision`.
     pub fn since(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
         KeyList {
             revision,
@@ -72,14 +77,17 @@ impl KeyList {
         }
     }
 
-    /// Like [`KeyList::since`], for keys whose secrets are wrapped.
+    /// Like [`KeyList::since`], but for a server that cannot decrypt the keys' secrets. The response lists only the
+    /// keys' ids, in `remaining`.
     pub fn without_secrets(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
         let ids = keys.iter().map(|key| key.info.id.clone());
         let remaining = (known != Some(revision)).then(|| (revision, ids.collect()));
         KeyList { remaining, ..KeyList::since(Some(revision), revision, keys) }
     }
 
-    /// The keys of an access list that a caller without policies may have. `revision` changes with the list.
+    /// Builds the response for a server of an older release, which does not evaluate policies. The response has only
+    /// the access keys of `list` to which no policy could deny anything. `revision` must change whenever `list`
+    /// changes.
     pub fn undeniable(known: Option<u64>, revision: u64, list: &AccessList) -> KeyList {
         let keys = if known == Some(revision) { Vec::new() } else { list.undeniable_keys() };
         match list.lacks_secrets() {
@@ -90,7 +98,7 @@ impl KeyList {
 }
 
 impl AdminAnswer {
-    /// Decodes a response. None if the frame is anything else, such as an error.
+    /// Decodes the admin response in `frame`. None if the frame holds anything else, such as an error.
     pub fn in_frame(frame: &Frame<'_>) -> Option<AdminAnswer> {
         let is_answer = frame.kind == Kind::AdminReply as u16;
         let reply = frame.message::<ArchivedAdminReply<'_>>().filter(|_| is_answer)?;

@@ -50,8 +50,8 @@ pub const ADMIN_BYTES_MAX: usize = 6 << 20;
 pub enum AdminCommand {
     /// Describes the node.
     Describe,
-    /// Makes the node one of the initial nodes of the new cluster with this node list. The node must not belong to a
-    /// cluster yet.
+    /// Makes the receiving node one of the initial nodes of a new cluster, which has the given node list. The node must
+    /// not belong to a cluster yet.
     Init(Topology),
     /// Adds a node to the cluster. Only for the system group's leader. The join is complete when a [`NodeDescription`]
     /// lists the node.
@@ -67,7 +67,7 @@ pub enum AdminCommand {
     /// Notifies a node that a recovery has replaced the node's cluster with the given cluster, so the node must stop.
     /// Only nodes may send this command.
     Supersede(ClusterIdentity),
-    /// Lists the groups that have a member on the shard. It fails if they do not fit in a frame.
+    /// Lists the groups that have a member on the shard. The command fails if the list does not fit in one frame.
     Groups,
     /// Lists one page of the shard's groups, starting at this position. The first page is at 0.
     GroupsFrom(u32),
@@ -111,10 +111,10 @@ pub enum AdminCommand {
     },
     /// Lists the replicas that are moving. Only for the shard that leads the system group.
     Moves,
-    /// Reports the shards that have lost their data, as shown by a node with another identity responding at their
-    /// addresses. The list replaces that of the previous report.
+    /// Tells a shard which other shards have lost their data. A shard counts as having lost its data if a node with
+    /// another identity responds at its address. The list replaces that of the previous report.
     Gone(Vec<u32>),
-    /// A router's report of the shards that it cannot connect to. Any shard accepts it.
+    /// A router's report of the shards that the router cannot connect to. The report may be sent to any shard.
     Unreachable {
         /// The router's random id.
         router: u64,
@@ -144,7 +144,7 @@ pub enum AdminCommand {
     MoveLeader {
         /// The group's id.
         group: u64,
-        /// The shard that is to lead.
+        /// The shard that should become the group's leader.
         to: u32,
     },
     /// Splits a partition. Only for the shard that leads its group.
@@ -154,7 +154,8 @@ pub enum AdminCommand {
         /// The partition's epoch as the sender knows it. The epoch rises with every split, so a repeated command does
         /// not split the partition again.
         epoch: u64,
-        /// The first key of the upper half, in hexadecimal digits. None splits in the middle.
+        /// The split point, which is the first key of the upper half, in hexadecimal digits. With None, the partition
+        /// is split in the middle.
         cut: Option<String>,
     },
     /// Creates, reads or updates the job of a table that is being restored.
@@ -163,13 +164,13 @@ pub enum AdminCommand {
     Backup(Box<BackupCall>),
     /// Manages access keys. Only for the shard that leads the system group.
     Keys(KeyCommand),
-    /// Reads or changes policies, roles and issuers. Only for the system group's leader.
+    /// Reads or changes access policies, roles and token issuers. Only for the shard that leads the system group.
     Access(Box<AccessCommand>),
     /// Manages the cluster's archive. Only for the shard that leads the system group.
     Archive(Box<ArchiveCommand>),
     /// Manages the cluster's region name and its pairings with other regions. Only for the system group's leader.
     Regions(Box<RegionCommand>),
-    /// Lists or changes the rights of certificates.
+    /// Lists or changes the access rights that are granted to the holders of TLS certificates.
     Rights(RightsCommand),
     /// Reads the audit log, or reports denials to it.
     Audit(AuditCommand),
@@ -253,10 +254,10 @@ pub struct NodeDescription {
     /// hold such data.
     #[serde(default)]
     pub began_alone: bool,
-    /// The cluster id in the node's configuration.
+    /// The cluster id that the node's configuration specifies. None if the configuration specifies no id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expects: Option<ClusterId>,
-    /// The ids of the keys in the node's key file.
+    /// The ids of the cluster encryption keys in the node's key file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_keys: Vec<KeyId>,
 }
@@ -284,11 +285,12 @@ pub struct Instance {
 /// One node's view of another node, or of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSeen {
-    /// The newest cluster version that the other node supported at its last handshake. None if there was no handshake
-    /// since this node started.
+    /// The newest cluster version that the observed node supported at its last handshake with the reporting node. None
+    /// if the two have had no handshake since the reporting node started.
     #[serde(default)]
     pub shown: Option<ClusterVersion>,
-    /// How long one of the other node's shards has been silent. 0 while all of them send heartbeats.
+    /// The longest time for which any shard of the observed node has been silent. 0 while all of its shards send
+    /// heartbeats.
     #[serde(default)]
     pub missed_millis: u64,
     /// The [number](crate::condition::Cause::number) of the cause, if one of the other node's shards is stalled. A
@@ -321,8 +323,8 @@ pub struct GroupDescription {
     /// Whether a membership change is in progress.
     #[serde(default)]
     pub changing: bool,
-    /// The shard on which a new member of this group is being created. Only the shard that leads the system group
-    /// reports it.
+    /// The shard on which a new member of this group is being created, if there is one. Only the shard that leads the
+    /// system group fills in this field.
     #[serde(default)]
     pub spare: Option<u32>,
     /// Whether the member is the serving leader, and holds the lease at this moment.
@@ -351,7 +353,7 @@ pub struct GroupDescription {
     /// Whether this member needs a snapshot, because the other members have already trimmed the log entries that it
     /// needs next.
     pub needs_snapshot: bool,
-    /// Whether the member's state is corrupt, and awaits a snapshot from another member.
+    /// Whether the member's data is corrupt, so that the member waits for a snapshot from another member.
     #[serde(default)]
     pub damaged: bool,
     /// Whether the group has permanently lost its quorum, because too many members have lost their data.
@@ -374,7 +376,8 @@ pub const ROUTES_PAGE: usize = 256;
 /// One page of the response to [`AdminCommand::Routes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesPage {
-    /// Whether the responding server of the metadata service (MemDS) knows all routes. None if a shard has responded.
+    /// Whether the responding server of the metadata service (MemDS) knows all routes. None if the response comes from
+    /// a shard instead of a MemDS server.
     #[serde(default)]
     pub complete: Option<bool>,
     /// The partitions of this page, in any order.
@@ -401,10 +404,11 @@ pub struct RouteDescription {
     pub ballot: u64,
     /// The client address of the leader's shard.
     pub leader: Option<SocketAddr>,
-    /// The number of items in the leader's tree. Only the leader itself reports it.
+    /// The number of items in the B-tree of the partition's leader. None unless the response comes from that leader.
     #[serde(default)]
     pub items: Option<u64>,
-    /// The total size of the items in the leader's tree, in bytes. Only the leader itself reports it.
+    /// The total size of the items in the B-tree of the partition's leader, in bytes. None unless the response comes
+    /// from that leader.
     #[serde(default)]
     pub bytes: Option<u64>,
     /// The stage of an unfinished split: `proposed`, `cutting` (until the halves have trees of their own) or
@@ -444,8 +448,8 @@ pub struct TableCapacity {
     pub capacity: Capacity,
     /// The number of partitions. Each has a throughput limit of its own.
     pub partitions: usize,
-    /// The number of partitions that the requested capacity needs, if the table has too few. In that case the command
-    /// has not changed the capacity.
+    /// The number of partitions that the requested capacity needs, if the table has fewer than that. In that case the
+    /// command has not changed the capacity. Otherwise None.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed: Option<u64>,
 }
@@ -461,7 +465,7 @@ pub struct SplitNote {
     pub group: u64,
     /// Whether the partition was split.
     pub divided: bool,
-    /// Where the partition was split, or why it was not.
+    /// A text for operators that says where the partition was split, or why it was not split.
     pub words: String,
 }
 
@@ -478,7 +482,7 @@ pub struct TableHeat {
     pub capacity: Capacity,
     /// The table's busiest partitions on this shard.
     pub partitions: Vec<PartitionHeat>,
-    /// The traffic of the table's indexes, under their own names.
+    /// The traffic of each of the table's indexes. In these entries, `table` holds the index's name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<TableHeat>,
     /// Recent decisions about splitting busy partitions, newest first.
@@ -511,14 +515,16 @@ pub struct PartitionHeat {
     pub reads_throttled: u64,
     /// Writes that were throttled because of the table's capacity.
     pub writes_throttled: u64,
-    /// Throttled reads and writes, by the names of DynamoDB's `ThrottlingReasons`.
+    /// The number of throttled reads and writes for each cause. The keys are the names that DynamoDB uses in
+    /// `ThrottlingReasons`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub causes: BTreeMap<String, u64>,
     /// The most requested partition keys, each with its percentage of the requests. Keys are tracked only for tables
     /// with a capacity limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub top_keys: Vec<(String, u8)>,
-    /// How often a request found its key locked by a transaction. A waiting request counts at each retry.
+    /// How often a request found its key locked by a transaction. A request that waits for a lock is counted again each
+    /// time that it is retried.
     #[serde(default)]
     pub lock_conflicts: u64,
     /// The key with the most lock conflicts.
@@ -529,7 +535,8 @@ pub struct PartitionHeat {
 /// A shard's current load: the response to [`AdminCommand::Load`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLoad {
-    /// The longest replication lags among the partitions that the shard leads, by global table and region.
+    /// How far the replication of global tables to other regions lags behind. Each entry is for one table and one
+    /// region, and has the longest lag among the partitions that the shard leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerLoad>,
     /// The shard's lifecycle phase, as one word.
@@ -543,16 +550,20 @@ pub struct ShardLoad {
     /// A latency histogram of the item requests since the shard started, as a count for each bucket. The first bucket
     /// ends at 1.024 µs, and each further bucket at twice the previous bound.
     pub answered: Vec<u64>,
-    /// A histogram like `answered` for each [stage](crate::metrics::Timings::labelled). Older releases send none.
+    /// A latency histogram for each [stage](crate::metrics::Timings::labelled) of request processing, with the same
+    /// buckets as `answered`. Empty in responses from older releases.
     #[serde(default)]
     pub stages: std::collections::BTreeMap<String, Vec<u64>>,
-    /// A histogram like `answered` for each DynamoDB operation at the node's router. Only shard 0 reports them.
+    /// A latency histogram for each DynamoDB operation at the node's router, with the same buckets as `answered`. Only
+    /// shard 0 reports these histograms.
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
-    /// The total of refused writes for each [bottleneck](forebay_core::overload::Bottleneck). Older releases send none.
+    /// The total number of writes that the shard has refused, for each kind of
+    /// [bottleneck](forebay_core::overload::Bottleneck). Empty in responses from older releases.
     #[serde(default)]
     pub bottlenecks: Vec<u64>,
-    /// The tables that had traffic at this shard during the last second, and the tables with a capacity limit.
+    /// The tables that had traffic at this shard during the last second, and the tables with a capacity limit. The
+    /// busiest table comes first, and at most `HEAT_MAX` tables are listed.
     pub tables: Vec<TableLoad>,
     /// Recent decisions about splitting busy partitions, newest first.
     #[serde(default)]
@@ -576,7 +587,7 @@ pub struct TableLoad {
     /// The number of requests that had to wait for capacity.
     #[serde(default)]
     pub waited: u64,
-    /// Requests throttled by the table's limit, and requests throttled by a partition's limit.
+    /// The numbers of throttled requests, as (throttled by the table's limit, throttled by a partition's limit).
     pub throttled: (u64, u64),
     /// The hottest partition key, if one stands out, and its percentage of its partition's requests.
     pub hottest: Option<(String, u8)>,
@@ -618,8 +629,8 @@ pub enum AdminAnswer {
     Archive(Box<ArchiveState>),
     /// The response to [`AdminCommand::Regions`].
     Regions(Box<Pairings>),
-    /// The response to `RightsCommand::List`. It is also the response to `RightsCommand::Poll`, if the shard's policy
-    /// is newer than the sender's.
+    /// The rights of certificates. This is the response to `RightsCommand::List`. It is also the response to
+    /// `RightsCommand::Poll`, if the shard has a newer version of those rights than the sender.
     Rights(Policy),
     /// The response to [`AuditCommand::Read`].
     Audit(Vec<Record>),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CopyStatus;
 
-/// The most moves that a response lists. It lists the oldest ones.
+/// The most moves that a response lists. If more are in progress, the response lists the oldest ones.
 pub const MOVES_MAX: usize = 32;
 
 /// The status of rebalancing, drains and maintenance, as the system group's leader sees it.
@@ -12,7 +12,7 @@ pub const MOVES_MAX: usize = 32;
 pub struct MovesStatus {
     /// The number of members that have moved since this shard began to lead the system group.
     pub members_moved: u64,
-    /// The total size of the moved members' states.
+    /// The total size of the data of the members that `members_moved` counts, in bytes.
     pub bytes_moved: u64,
     /// The number of leader transfers since this shard began to lead the system group.
     pub leads_moved: u64,
@@ -25,16 +25,19 @@ pub struct MovesStatus {
     /// Nodes in maintenance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<MaintenanceStatus>,
-    /// Zones whose nodes are all draining, or have been down for the rebuild delay.
+    /// The zones in which every node is draining, or has been down for longer than the delay before its replicas are
+    /// rebuilt (`rebuild_after_seconds`).
     #[serde(default)]
     pub lost_zones: Vec<u16>,
-    /// The number of groups with two replicas in one zone, in a cluster that has had three zones.
+    /// The number of groups with two replicas in one zone. Such groups are counted only if the cluster has, or once
+    /// had, at least three zones.
     #[serde(default)]
     pub groups_sharing_zone: u64,
-    /// How many more running nodes are needed for three replicas of each group.
+    /// How many more running nodes the cluster needs so that each group can have three replicas.
     #[serde(default)]
     pub nodes_to_add: u64,
-    /// Why lost replicas are not being rebuilt, and what to do.
+    /// A message for the operator that says why lost replicas are not being rebuilt, and what to do about it. None if
+    /// nothing blocks the rebuilds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuilds_blocked_by: Option<String>,
 }
@@ -80,7 +83,7 @@ pub struct MoveStatus {
     pub from: Option<String>,
     /// The address of the shard that receives the new replica.
     pub to: String,
-    /// The size of the group's state.
+    /// The size of the group's data, in bytes.
     pub bytes: u64,
     /// How long ago the move began.
     pub seconds: u64,
@@ -96,11 +99,11 @@ pub struct DrainStatus {
     pub place: usize,
     /// The node's address.
     pub node: String,
-    /// The number of shards that the node keeps, if only the shards from this number on are drained. None if the whole
-    /// node is drained.
+    /// The number of shards that the node keeps, if only some of its shards are drained. The shards with this number
+    /// and higher numbers are drained. None if the whole node is drained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps_shards: Option<u16>,
-    /// The number of members that have yet to leave.
+    /// The number of members that have yet to leave the drained node or shards.
     pub members: u64,
     /// The total size of the data of the members that have yet to leave, in bytes.
     pub bytes: u64,
@@ -109,10 +112,12 @@ pub struct DrainStatus {
     /// are still being rebuilt.
     #[serde(default)]
     pub groups_rebuilding: u64,
-    /// Whether there are such groups, and each of them has lost its quorum or has no destination for its copy.
+    /// Whether no rebuild can proceed. True if `groups_rebuilding` is above 0, and each of the groups that it counts
+    /// has lost its quorum or has no shard that can take its new replica.
     #[serde(default)]
     pub are_rebuilds_blocked: bool,
-    /// Why some members cannot leave at the moment.
+    /// A message for the operator that says why some members cannot leave the node at the moment. None if nothing
+    /// blocks the drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
 }

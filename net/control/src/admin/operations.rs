@@ -19,9 +19,9 @@ use Right::{Operator, Region};
 pub struct Operation {
     /// The certificates that may send the command.
     pub right: Right,
-    /// The first cluster version at which the command can change anything. This table does not enforce the version. The
-    /// command's handler or the system group's state machine does, because each command already has its own error for
-    /// too old a version in released binaries.
+    /// The first cluster version at which the command can change anything. This table does not enforce the version: the
+    /// command's handler or the system group's state machine does. The check stays there because released binaries
+    /// already return a different error for each command if the cluster version is too old.
     pub since: ClusterVersion,
     /// A function that returns whether a response is a possible one for this command.
     pub responds_with: fn(&AdminAnswer) -> bool,
@@ -51,7 +51,8 @@ const RECOVERY: Right = Right::Node("only a node's certificate may report a reco
 pub enum Recorded {
     /// Not recorded.
     Never,
-    /// Recorded only if the request writes an item of the system group. Nodes repeat such requests all the time.
+    /// Recorded only if the request writes an item of the system group. This variant is for requests that nodes send
+    /// periodically, and that usually change nothing.
     Routine,
     /// Recorded if the request writes an item of the system group, or fails.
     Change,
@@ -94,8 +95,9 @@ impl AdminCommand {
             Maintenance { .. }                       => row!(Operator, MAINTENANCE,      [Accepted], Change "SetMaintenance"),
             Leadership(LeadershipChange::Lease(_))   => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLease"),
             Leadership(_)                            => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLeadingZones"),
-            // This row is `Always` instead of `Change`, because the upgrade's item may be logged before the cluster
-            // version that has the audit log is active.
+            // This row is `Always` instead of `Change`. `Change` stores the audit record together with the command's
+            // write. But the upgrade's write may be logged while the active cluster version is still too old to have an
+            // audit log.
             FinishUpgrade                            => row!(Operator, FIRST,            [Accepted], Always "FinishUpgrade"),
             EndPlainText                             => row!(Operator, FIRST,            [Accepted], Change "EndPlainText"),
             Groups                                   => row!(Operator, FIRST,            [Groups],   Never),

@@ -13,12 +13,12 @@ pub struct CopyStatus {
     pub group: u64,
     /// `copying`, `verifying`, or `waiting` (for a source, or for other transfers on the shard).
     pub stage: String,
-    /// The bytes of keys and items that the transfer has completed. They include data that was not sent because the
-    /// member already had an equal copy.
+    /// The bytes of keys and items that the transfer has completed. The count includes data that was not sent because
+    /// the member already had an equal copy.
     pub bytes: u64,
     /// Bytes of keys and items in the source's replica.
     pub bytes_total: u64,
-    /// Bytes that were sent over the network, restarts included.
+    /// The bytes that the member has received over the network, including those received before the transfer restarted.
     pub bytes_received: u64,
     /// The rate at which `bytes` has grown in the last seconds.
     pub bytes_per_second: u64,
@@ -34,7 +34,7 @@ pub struct CopyStatus {
 }
 
 impl CopyStatus {
-    /// Whether a source has responded, and the transfer is under way.
+    /// Whether a replica has responded as the source of the snapshot, so that the transfer is under way.
     #[must_use]
     pub fn has_begun(&self) -> bool {
         self.stage == "verifying" || (self.stage == "copying" && self.bytes_total > 0)
@@ -69,7 +69,7 @@ impl fmt::Display for CopyStatus {
 pub struct ComparisonStatus {
     /// How long ago the comparison ended.
     pub seconds_ago: u64,
-    /// The slot after which the replicas' contents were compared.
+    /// The log slot at which the replicas were compared. Each replica's contents were taken after applying this slot.
     pub slot: u64,
     /// The number of storage replicas that took part.
     pub members: u64,

@@ -11,7 +11,8 @@ fn work_halves(read_half_units: u64, write_units: u64, search_bytes: u64) -> u64
 }
 
 impl TableLoad {
-    /// The reads, writes and searches together, in half read units.
+    /// The table's reads, writes and vector searches as one measure of load, in half read capacity units. A write unit
+    /// counts as three read units.
     #[must_use]
     pub fn work_halves(&self) -> u64 {
         work_halves(self.read_half_units, self.write_units, self.search_bytes)
@@ -19,7 +20,8 @@ impl TableLoad {
 }
 
 impl PartitionHeat {
-    /// The reads, writes and searches together, in half read units.
+    /// The partition's reads, writes and vector searches as one measure of load, in half read capacity units. A write
+    /// unit counts as three read units.
     #[must_use]
     pub fn work_halves(&self) -> u64 {
         work_halves(self.read_half_units, self.write_units, self.search_bytes)

@@ -26,7 +26,7 @@ const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
 #[derive(Debug, Default)]
 pub struct Context {
     pub(super) random_state: u64,
-    /// The number of shards, on a standalone node.
+    /// The number of shards of a standalone node. In a cluster, the node list gives the number instead.
     shards: usize,
     /// The node list. None on a standalone node.
     pub(super) topology: Option<Arc<Topology>>,
@@ -53,12 +53,12 @@ impl Context {
         self.unix_millis_at_zero + at.0 / Nanos::PER_MILLI
     }
 
-    /// The listed nodes that were not removed.
+    /// The nodes in the node list, without those that were removed from the cluster.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &TopologyNode> {
         self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone())
     }
 
-    /// Queues the write of an item that belongs to no table.
+    /// Queues the write of a system group's item that belongs to no table, such as the list of draining nodes.
     pub(super) fn store(&mut self, name: &str, item: Vec<u8>) {
         let mut key = KeyBuf::new();
         system_key(name, &mut key);
@@ -82,13 +82,13 @@ impl Context {
         self.version >= ClusterVersion::PARTITION_ITEMS
     }
 
-    /// Takes the next item to log.
+    /// Removes the next write from the queue, for the shard to propose to the system group's log.
     #[inline]
     pub fn next_write(&mut self) -> Option<Write> {
         self.writes.pop_front()
     }
 
-    /// Returns a write to the front of the queue, because the log had no space for it.
+    /// Puts a write back at the front of the queue, because the system group's log had no space for it.
     pub fn write_later(&mut self, write: Write) {
         self.writes.push_front(write);
     }

@@ -46,7 +46,8 @@ impl TableImage {
     }
 }
 
-/// The system group's items that a recovery can also rebuild from other nodes' data.
+/// The catalog that a recovery works on. It holds the decoded items of the system group that a recovery can also
+/// rebuild from other nodes' data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogImage {
     /// The tables, by id.
@@ -55,19 +56,20 @@ pub struct CatalogImage {
     pub partitions: BTreeMap<TableId, Vec<PartitionRecord>>,
     /// The archive's stored settings and state. None if the cluster has never had an archive.
     pub archive: Option<ClusterArchive>,
-    /// The rights of certificates.
+    /// The access rights that are granted to the holders of TLS certificates.
     pub policy: Policy,
 }
 
 impl CatalogImage {
-    /// Whether only nodes may read the item with this key.
+    /// Whether the system group's item with this key may contain secrets, so that only nodes may read it.
     pub fn is_secret(key: &[u8]) -> bool {
         let name = KeyRef::trusted(key).partition_key();
         [ACCESS_KEYS_KEY, items::ACCESS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
     }
 
-    /// The keys of the two items that contain secrets: the item of the access keys, and the item of the pairings with
-    /// other regions.
+    /// The keys of the two items with a fixed key that contain secrets: the item of the access keys, and the item of
+    /// the pairings with other regions. The entries of the access list can contain secrets too, but each entry has its
+    /// own key.
     pub fn secret_keys() -> [KeyBuf; 2] {
         [ACCESS_KEYS_KEY, REGIONS_KEY].map(|name| {
             let mut key = KeyBuf::new();
@@ -76,7 +78,8 @@ impl CatalogImage {
         })
     }
 
-    /// The key of the access list's entry with this name. All entries lie between those of "" and "~".
+    /// The key of the item that stores the entry `name` of the access list, which holds the access keys, roles,
+    /// policies and issuers. The keys of all entries lie between the keys for the names "" and "~".
     pub fn access_key(name: &str) -> KeyBuf {
         items::access_key(name)
     }
@@ -114,7 +117,7 @@ impl CatalogImage {
         Some(())
     }
 
-    /// The encoded items, by key.
+    /// Encodes the image as items of the system group. The result maps each item's key to its bytes.
     #[must_use]
     pub fn rows(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let (mut rows, mut key) = (BTreeMap::new(), KeyBuf::new());

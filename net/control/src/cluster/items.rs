@@ -17,9 +17,9 @@
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13 |
 //! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`]. Since version 13 |
 //!
-//! Once `/keys` names a cluster key, the access keys' secrets and the pairings' private keys are stored encrypted with
-//! it ([wrapped](forebay_core::keyring)). Each wrapped value is bound to its owner, which is the access key's id or the
-//! region's name.
+//! Once the item `/keys` names a cluster encryption key, the access keys' secrets and the pairings' private keys are
+//! stored encrypted ([wrapped](forebay_core::keyring)) with that key. Each encrypted value is bound to its owner, which
+//! is the access key's id or the region's name.
 //!
 //! An item that a request has changed may also contain that request's audit record, as JSON in the attribute `audit`.
 //!
@@ -62,7 +62,7 @@ pub(super) const DRAINS_KEY: &str = "/drains";
 pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 /// Key of the access keys.
 pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
-/// Partition key of the entries of the access list.
+/// Partition key of the items of the access list. Each item holds one entry, such as an access key, a role or a policy.
 pub(super) const ACCESS_KEY: &str = "/access";
 /// Key of the item with the archive's location and settings.
 pub const ARCHIVE_KEY: &str = "/archive";
@@ -81,7 +81,7 @@ const JSON: &str = "json";
 const NAME: &str = "name";
 const RECORD: &str = "record";
 
-/// The seed of the system group's key hashes. It need not be secret.
+/// The seed for hashing the keys of the system group's items. The seed need not be secret.
 const SEED: [u8; 16] = [0; 16];
 
 /// Writes to `key` the key of the item with this name: a table's name, or a fixed one such as `/nodes`.
@@ -106,7 +106,8 @@ pub fn audit_key(log: Log, sequence: u64) -> KeyBuf {
     key
 }
 
-/// The key of the access list's entry with this name.
+/// The key of the item that stores the entry `name` of the access list, which holds the access keys, roles, policies
+/// and issuers.
 pub(super) fn access_key(name: &str) -> KeyBuf {
     let mut key = KeyBuf::new();
     let name = &name.as_bytes()[..name.len().min(forebay_core::limits::SORT_KEY_BYTES_MAX)];
@@ -114,12 +115,13 @@ pub(super) fn access_key(name: &str) -> KeyBuf {
     key
 }
 
-/// The item of an entry of the access list; None if it does not fit.
+/// Encodes the item that stores one entry of the access list. None if the item would exceed the size limit of items.
 pub(super) fn access_item(change: &Change) -> Option<Vec<u8>> {
     json_item(ACCESS_KEY, change)
 }
 
-/// Returns a key that sorts after all records of the audit log that `key` belongs to. None for any other key.
+/// If `key` is the key of an audit record, returns a key that sorts after all records of the same audit log. Otherwise
+/// None.
 pub fn audit_end(key: &[u8]) -> Option<KeyBuf> {
     KeyRef::validate(key).ok().filter(|key| key.partition_key() == AUDIT_KEY.as_bytes())?;
     Log::ALL.into_iter().map(|log| audit_key(log, 0)).find(|end| key <= end.as_bytes())
@@ -195,7 +197,7 @@ pub enum Known {
     Maintenance(Vec<([u8; 16], u64)>),
     /// The access keys.
     AccessKeys(AccessKeys),
-    /// An entry of the access list.
+    /// An entry of the access list, such as an access key, a role or a policy, or the tombstone of a deleted entry.
     Access(Change),
     /// The archive's location and settings.
     Archive(ClusterArchive),
@@ -206,7 +208,7 @@ pub enum Known {
     Holds(Vec<Hold>),
     /// The pairings with other regions.
     Pairings(Pairings),
-    /// The rights of certificates.
+    /// The access rights that are granted to the holders of TLS certificates.
     Policy(Policy),
     /// A record of the audit log.
     Audit(Record),
@@ -272,7 +274,7 @@ pub fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     TableRecord::from_item(item).ok().map(Known::Table)
 }
 
-/// Decodes all tables with their partitions from the group's items. Skips what it cannot decode.
+/// Decodes all tables with their partitions from the system group's items. Items that cannot be decoded are skipped.
 pub fn read_tables<'a>(items: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec<TableDescription> {
     let mut tables: BTreeMap<TableId, TableRecord> = BTreeMap::new();
     let mut partitions: BTreeMap<TableId, Partitions> = BTreeMap::new();
@@ -314,7 +316,7 @@ pub fn read_tables<'a>(items: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec
     tables.into_values().filter_map(whole).collect()
 }
 
-/// Whether the item under this key is a partition's.
+/// Whether the system group's item with this key holds the record of a partition.
 pub fn is_partition(key: &[u8]) -> bool {
     let name = KeyRef::validate(key).ok().map(|key| key.partition_key());
     name.is_some_and(|name| name.starts_with(PARTITIONS_KEY.as_bytes()))

@@ -28,8 +28,9 @@ pub(super) struct Loading {
     /// contains the partitions.
     tables: BTreeMap<TableId, (TableRecord, TableSettings, usize, bool)>,
     partitions: BTreeMap<TableId, Partitions>,
-    /// Deleted tables whose move to a retired name was interrupted, so that they also still have an item under their
-    /// original name. The string is the original name.
+    /// The deleted tables that have two items, each with its original name. A deleted table's item is moved to a
+    /// reserved *retired name*, so that the original name can be reused. If that move was interrupted, the item under
+    /// the original name still exists.
     half_retired: Vec<(TableId, String)>,
 }
 
@@ -173,7 +174,8 @@ pub(super) struct Remains {
     have_items: bool,
 }
 
-/// The partitions whose records have yet to be removed, by table.
+/// The partitions of deleted or incompletely created tables, whose records have yet to be removed from the system
+/// group.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     pub(super) queue: VecDeque<Remains>,

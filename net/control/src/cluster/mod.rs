@@ -134,7 +134,8 @@ pub struct Write {
     pub item: Option<Vec<u8>>,
     /// The table that the item belongs to. `TableId(0)` for an item that belongs to no table.
     table: TableId,
-    /// The argument for [`SystemState::chosen`], once the write is chosen.
+    /// The value that the shard passes to [`SystemState::chosen`] once the write is chosen. None if nothing has to
+    /// happen then.
     pub then: Option<Chosen>,
     /// Whether later table requests can see the write's effect. While such a write is queued, `Context::has_writes`
     /// returns true. False for the records of partitions and their members.
@@ -157,16 +158,17 @@ pub enum Chosen {
     Retired(TableId),
     /// The table's item is deleted.
     Deleted(TableId),
-    /// A group's record is stored. The fields are the group, the slot of the stored membership, and the epoch of the
-    /// stored key range.
+    /// A partition's record is stored. The fields are the partition's group, the slot of the stored membership, and the
+    /// epoch of the stored key range.
     Members(GroupId, forebay_core::ids::Slot, u64),
-    /// The memberships of all the table's groups are stored, as they were when the table's item was last written.
+    /// The item of a table in the old format is stored. That item contains the table's partitions, so the memberships
+    /// of all the table's groups are now stored, as they were when the write was queued.
     MembersOf(TableId),
     /// The table's capacity or settings are stored.
     Capacity(TableId),
 }
 
-/// An instruction to the shard `to`.
+/// An instruction from the system group's leader to a shard. In each variant, `to` is the receiving shard.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Order {
     /// Create the shard's members of the groups in `part`, which describes only some of a table's partitions.
@@ -190,7 +192,7 @@ pub enum Order {
         /// The table's id.
         table: TableId,
     },
-    /// Accept clients' writes to the table.
+    /// Open the table to clients' writes, because its restore is complete.
     Open {
         /// The shard that receives the order.
         to: Peer,
@@ -226,7 +228,7 @@ pub struct Begin {
     pub ballot: Ballot,
     /// The seed for new ids and other random choices.
     pub random_seed: u64,
-    /// The number of shards, on a standalone node.
+    /// The number of shards of a standalone node. In a cluster, the node list gives the number instead.
     pub shards: usize,
     /// The node list. None on a standalone node.
     pub topology: Option<Arc<Topology>>,
@@ -258,7 +260,8 @@ pub struct SystemState {
     pub archiving: Archiving,
     /// Deleted tables whose partitions the archive or transactions still need.
     pub lingering: Lingering,
-    /// The state that creates and deletes the derived tables of indexes and streams.
+    /// The progress of creating and deleting derived tables, which are the internal tables that hold indexes and
+    /// streams.
     pub deriving: Deriving,
     loading: Option<Loading>,
     /// All tables and their partitions.
@@ -313,8 +316,9 @@ impl SystemState {
         nodes::leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
     }
 
-    /// Does one slice of the pending work. The shard calls this in every turn, so each step below must announce its work
-    /// through [`SystemState::is_busy`] or [`SystemState::wake_at`].
+    /// Does a bounded amount of the pending background work. The shard calls this function in every turn of its event
+    /// loop. The function returns at once unless [`SystemState::is_busy`] is true or [`SystemState::wake_at`] is due.
+    /// So each kind of background work must be reported by one of those two functions.
     pub fn work(&mut self, now: Nanos) {
         if !self.is_busy() && self.wake_at().is_none_or(|at| now < at) {
             return;

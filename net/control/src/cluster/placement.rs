@@ -9,10 +9,11 @@
 //!     {A B C}  C dead ─► Create d ─► Remove C ─► {A B} ─► Add d ─► {A B d} ─► Promote d ─► {A B D}
 //! ```
 //!
-//! Placement is a state machine without I/O, and it **stores no plan**. Each next step follows from the configuration
-//! that a group's leader reported last. So the system group's next leader continues where the previous one stopped. The
-//! new leader lacks only the ids of members that were created but never added to their groups. The shard of such a
-//! member drops it once the group is complete ([`MemberStep::Holds`]).
+//! Placement is a state machine without I/O, and it **stores no plan**. It derives each next step from the
+//! configuration that a group's leader reported last. So the system group's next leader continues where the previous
+//! one stopped. The new leader lacks only the ids of members that were created but never added to their groups. The
+//! shard that holds such a member asks whether it may drop the member ([`MemberStep::Holds`]), and does so once the
+//! group has three storage replicas.
 //!
 //! **When a member is lost.** A member is lost if its group's leader does not reach it, and no other storage replica of
 //! the group has reached it for [`DEAD_AFTER_NANOS`] (configurable). That holds even if shards outside the group reach
@@ -20,27 +21,27 @@
 //! up and reports that it has no such member. Each shard's heartbeats list the peers that it reaches
 //! ([`Liveness::reached_by`](forebay_core::liveness::Liveness::reached_by)), so the system group's leader knows the
 //! state of other shards' links. A single broken link therefore never causes a replacement. Instead, the group
-//! continues with two replicas until leadership moves to a member that reaches all others ([`successor`]), which copies
-//! no data. A restart within the timeout copies no data either.
+//! continues with two replicas until leadership moves to a member that reaches all others ([`successor`]). Such a
+//! leader transfer copies no data. Nor is data copied for a shard that restarts within the timeout.
 //!
-//! **The spare** is the new member that replaces a dead one. It is created before anything is removed, and the dead
-//! member is removed before the spare is added. The reason is the quorum: {A B} needs the same two votes as {A B C}
-//! with C dead, whereas {A B C d} would need all three live members. Also, with three AZs, a spare in C's AZ could not
-//! be added while C is a member. The spare goes into the dead member's AZ if possible, and onto the shard with the
-//! fewest members. It goes into another member's AZ only if fewer than three AZs are usable (module `zones`). Module
-//! `selection` chooses the shard.
+//! **The spare** is the new member that replaces a dead one. Placement first creates the spare, then removes the dead
+//! member, and only then adds the spare to the group. The removal comes before the addition because of the quorum. With
+//! C dead, {A B} needs the same two votes as {A B C}, whereas {A B C d} would need the votes of all three live members.
+//! Also, with three AZs, a spare in C's AZ could not be added while C is a member. The spare goes into the dead
+//! member's AZ if possible, and onto the shard with the fewest members. It goes into another member's AZ only if fewer
+//! than three AZs are usable (module `zones`). Module `selection` chooses the shard.
 //!
 //! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
 //! those moves, after all lost replicas are replaced.
 //!
 //! **Leaders** go to the zones that an operator prefers (module `leading_zones`).
 //!
-//! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`. So are those on a
-//! shard with a full or hung disk: see module `stalls`.
+//! **Members on an absent node**, which is silent but may return, are rebuilt elsewhere only after a delay: see module
+//! `absence`. The delay also applies to members on a shard with a full or hung disk: see module `stalls`.
 //!
-//! These invariants are asserted. An order to a group's leader names the configuration that it was derived from. A
-//! member is removed only if it is dead or stalled, or if its group has four members. No group is left with only log
-//! replicas.
+//! Assertions check three invariants. First, an order to a group's leader names the configuration that it was derived
+//! from. Second, a member is removed only if it is dead or stalled, or if its group has four members. Third, no group
+//! is left with only log replicas.
 
 mod absence;
 mod after_split;
@@ -79,16 +80,18 @@ pub const DEAD_AFTER_NANOS: u64 = 5 * Nanos::PER_SECOND;
 pub const APART_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// The number of members that a group should have.
 pub const MEMBERS_WANTED: usize = 3;
-/// An order whose effect has not appeared in a report is repeated after this long.
+/// How long placement waits for an order's effect to appear in a report from the group's leader, before it repeats the
+/// order.
 const RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
-/// The retry interval for a promotion, which may wait for a long rebuild.
+/// The interval at which an order to promote a member is repeated. A promotion may have to wait a long time for the
+/// member to receive the group's data.
 const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
 /// How long placement avoids a shard for a group's new member, after the shard has declined one because it still keeps
 /// an earlier member of that group.
 const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
-/// The limit on groups whose members are replaced concurrently. Each takes a few round trips.
+/// The most groups in which members are being replaced at the same time. Each replacement takes a few round trips.
 const REPLACED_AT_ONCE: usize = 64;
-/// The limit on groups checked in one step, which takes a few hundred microseconds.
+/// The most groups that one step of placement checks. Checking that many takes a few hundred microseconds.
 const GROUPS_A_STEP: usize = 512;
 /// The minimum interval between liveness checks of all shards.
 const CHECK_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -112,12 +115,14 @@ struct Group {
     shard: ShardId,
     /// The group's table. None for the system group.
     table: Option<TableId>,
-    /// The members' shards according to the catalog, used until the first report.
+    /// The shards of the group's members, according to the catalog. They are used until the group's leader sends its
+    /// first report.
     peers: Vec<Peer>,
     /// The leader, and its latest report.
     report: Option<(Peer, GroupReport)>,
     spare: Option<Spare>,
-    /// The shard whose member a planned move removes, once the new, fourth member has the data.
+    /// The shard whose member leaves the group in a planned move. That member is removed once the new, fourth member
+    /// has the data. None if no move is planned.
     leaves: Option<Peer>,
     retry_at: Nanos,
 }
@@ -132,7 +137,7 @@ struct Node {
 /// The next action for a group. Few values of this type exist at a time, so the size of its variants does not matter.
 #[allow(clippy::large_enum_variant)]
 enum Next {
-    /// Nothing, until the next report or liveness change.
+    /// Do nothing until the group's leader reports again, or the liveness of a shard or link changes.
     Nothing,
     /// Check again in the next step.
     Wait,
@@ -158,24 +163,27 @@ pub struct Placement {
     next_unchecked: GroupId,
     /// If set, all groups from this id on need checking too, in addition to `unchecked`.
     all_from: Option<GroupId>,
-    /// The number of members on each shard, including those that are being created.
+    /// The number of members on each shard, including members that are still being created.
     load: BTreeMap<Peer, u32>,
-    /// Pairs of different shard numbers, the lower one first, on which some group has had members at the same time. The
-    /// liveness check ignores the links between shards whose numbers are neither equal nor such a pair.
+    /// Pairs of different shard numbers, the lower one first. A pair is listed if some group has had members on shards
+    /// with both numbers at the same time. The liveness check considers the link between two shards only if their
+    /// numbers are equal, or form a listed pair.
     shard_pairs: BTreeSet<(ShardId, ShardId)>,
-    /// Groups that have a spare.
+    /// Groups that have a *spare*: a new member that is being created, and that the group has not added yet.
     with_spare: BTreeSet<GroupId>,
-    /// The group that each shard is currently rebuilding.
+    /// For each shard that is receiving the data for a new storage replica, the group of that replica.
     filling: BTreeMap<Peer, GroupId>,
     /// The shards that respond, and whose disks do not hang. A shard with a full disk is included, because its replicas
     /// can still be moved away.
     responsive: BTreeSet<Peer>,
     dead: BTreeSet<Peer>,
-    /// The stalled shards, and whether each has been stalled for the replacement timeout.
+    /// The stalled shards. The value is true if the shard has been stalled for so long (`dead_after_nanos`) that its
+    /// members are to be replaced.
     stalled: BTreeMap<Peer, bool>,
-    /// Broken links, as (from, to), and since when.
+    /// The broken links between shards, as (from, to), each with the time at which it broke.
     cuts: BTreeMap<(Peer, Peer), Nanos>,
-    /// Links that have been broken for at least the replacement timeout.
+    /// The links, as (from, to), that have been broken for at least the timeout after which members are replaced
+    /// (`dead_after_nanos`).
     apart: BTreeSet<(Peer, Peer)>,
     /// The time of the last liveness check.
     checked_at: Option<Nanos>,
@@ -198,19 +206,20 @@ pub struct Placement {
 pub struct Seen<'a> {
     /// How long the shard has been unreachable; 0 if it is reachable.
     pub missed_nanos: u64,
-    /// The fault of the shard's disk, and how long the shard has been stalled by it.
+    /// The fault of the shard's disk, and for how many nanoseconds the shard has been stalled by it. None if the shard
+    /// is not stalled.
     pub stall: Option<(DiskFault, u64)>,
     /// The peers that the shard reaches.
     pub reaches: &'a [Peer],
-    /// The shards that share a group with this shard and that it does not reach, each with the time since when. None if
-    /// all shards exchange heartbeats with each other. Only in that case does `reaches` list every peer that the shard
-    /// can reach.
+    /// The shards that share a group with this shard and that it does not reach, each with the time at which the link
+    /// broke. None if every shard exchanges heartbeats with every other. Only in that case does `reaches` list every
+    /// peer that the shard can reach.
     pub unreached: Option<&'a [(Peer, Nanos)]>,
 }
 
-/// The candidates to take over from the leader on shard `me`, which has long been unable to reach some members. They
-/// are the other storage replicas that reach all members. Under such a leader, no healthy member has to be replaced.
-/// The caller must check that it reaches a candidate itself.
+/// Returns the members that could take over from the leader on shard `me`, which has long been unable to reach some
+/// members of its group. The candidates are the other storage replicas that reach all members. If one of them leads, no
+/// healthy member has to be replaced. The caller must check that shard `me` reaches the candidate that it picks.
 pub fn successor(
     members: &[Member],
     me: Peer,
@@ -299,7 +308,7 @@ impl Placement {
         self.all_from = Some(GroupId(0));
     }
 
-    /// Adds a group to the state. Returns false if the group was already known.
+    /// Starts to track a group whose members are on the shards `peers`. Returns false if the group was already tracked.
     pub fn know(
         &mut self,
         group: GroupId,
@@ -351,8 +360,8 @@ impl Placement {
         self.settle(id);
     }
 
-    /// Frees the memory of up to `count` groups, so that a large state can be dropped over several turns. Returns
-    /// whether more remain.
+    /// Frees the memory of up to `count` groups, so that a large `Placement` can be dropped over several turns of the
+    /// event loop. Returns whether more groups remain.
     pub fn free_some(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = (self.groups.pop_last(), self.unchecked.pop_last()));
         self.balance.free_some(count) || !(self.groups.is_empty() && self.unchecked.is_empty())
@@ -394,7 +403,7 @@ impl Placement {
         !configuration.has_quorum(|it| !self.is_dead(it.peer))
     }
 
-    /// Members that are being created.
+    /// The new members that are being created, and that their groups have not added yet, each with its group's id.
     pub fn spares(&self) -> impl Iterator<Item = (GroupId, &Spare)> {
         self.with_spare.iter().filter_map(|id| Some((*id, self.groups.get(id)?.spare.as_ref()?)))
     }
@@ -439,7 +448,7 @@ impl Placement {
         self.settle(report.group);
     }
 
-    /// Records that a shard has created the spare.
+    /// Records that the shard `from` has created `member`, the group's new member that is not added yet (its *spare*).
     pub fn created(&mut self, id: GroupId, member: MemberId, from: Peer) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let Some(spare) = &mut group.spare else { return };
@@ -450,7 +459,8 @@ impl Placement {
         }
     }
 
-    /// Records that a shard declined the spare, because it must keep an earlier member of the group.
+    /// Records that the shard `from` has declined to create a new member of the group, because it must keep an earlier
+    /// member of that group. Placement then avoids the shard for this group for `OCCUPIED_NANOS`.
     pub fn occupied(&mut self, group: GroupId, from: Peer, now: Nanos) {
         self.occupied.retain(|(id, peer, _)| (*id, *peer) != (group, from));
         self.occupied.push((group, from, now + OCCUPIED_NANOS));
@@ -463,8 +473,9 @@ impl Placement {
 
     /// Whether a shard may delete its `member`, to which no leader sends entries any more. It may if the group is
     /// deleted. It also may if the group no longer lists the member, and has three storage replicas again
-    /// (**Rule (trimming)**). `written` is the slot of the membership that the system group has stored, which must be
-    /// current too, because an old record could cause the group's members to be created again.
+    /// (**Rule (trimming)**). `written` is the slot of the group's membership as the system group has stored it. In the
+    /// second case, that stored membership must also be up to date, because an outdated one could cause the group's
+    /// members to be created again.
     #[must_use]
     pub fn may_drop(&self, group: GroupId, member: MemberId, written: Slot) -> bool {
         let Some(known) = self.groups.get(&group) else { return true };
@@ -478,8 +489,9 @@ impl Placement {
             && known.spare.is_none_or(|spare| spare.member != member)
     }
 
-    /// Appends the orders that are due to `orders`. `see` returns a shard's current liveness.
-    /// [`MemberStep::Create`] is returned without its payload. Returns true if more groups need checking soon.
+    /// Runs one step of placement, and appends the orders that are due to `orders`, each with the shard that receives
+    /// it. `see` returns a shard's current liveness. A [`MemberStep::Create`] order has an empty payload, which the
+    /// caller must fill in. Returns true if more groups need checking soon.
     pub fn step<'a>(
         &mut self,
         now: Nanos,
@@ -547,8 +559,8 @@ impl Placement {
         self.checked_at = None;
     }
 
-    /// Checks the liveness of all shards. If a shard or a link has failed or recovered, all groups are checked.
-    /// This costs about as much as a round of heartbeats.
+    /// Checks the liveness of all shards, which costs about as much as a round of heartbeats. If a shard or a link has
+    /// failed or recovered, schedules a check of all groups.
     fn check_liveness<'a>(&mut self, now: Nanos, see: impl Fn(Peer) -> Seen<'a>) {
         if self.checked_at.is_some_and(|last| now.since(last) < CHECK_NANOS) {
             return;
@@ -595,8 +607,9 @@ impl Placement {
             reaches.extend(see(from).reaches.iter().filter(|to| beside(to)));
             for (to, missed) in shards.iter().filter(|(to, _)| *to != from && beside(to)) {
                 if !reaches.contains(to) {
-                    // On this leader's first check, date the broken link back to when this shard began to miss the
-                    // peer. The system group's previous leader has already waited that long.
+                    // If this is the first check by this leader of the system group, count the link as broken since
+                    // this shard began to miss the heartbeats of `to`. The previous leader has already waited that
+                    // long, and the timeout should not start again.
                     let before = Nanos(now.since(Nanos(*missed)));
                     let begun = if self.checked_at.is_some() { now } else { before };
                     let since = self.cuts.get(&(from, *to)).copied().unwrap_or(begun);
@@ -621,9 +634,9 @@ impl Placement {
         self.time_failures(shards.iter().map(|(peer, _)| *peer), now);
     }
 
-    /// Whether the group of `members` should treat `lost` as lost. That is the case if its shard has been stalled for
-    /// the replacement timeout. It is also the case if every other storage replica is dead, or has been unable to reach
-    /// it for that timeout.
+    /// Whether the group with these `members` should treat the member `lost` as lost. That is the case if the shard of
+    /// `lost` has been stalled for the timeout `dead_after_nanos`. It is also the case if every other storage replica
+    /// is dead, or has been unable to reach `lost` for that timeout.
     fn is_lost_to(&self, members: &[Member], lost: &Member) -> bool {
         if self.stalled.get(&lost.peer) == Some(&true) {
             return true;
@@ -648,7 +661,7 @@ impl Placement {
         let group = &self.groups[&id];
         let Some((leader, report)) = group.report else { return Next::Nothing };
         if self.is_dead(leader) {
-            // A new leader will report soon.
+            // The group's last known leader is dead. Wait for the report of the next leader.
             return Next::Nothing;
         }
         if report.marks.is_changing() {
@@ -671,8 +684,9 @@ impl Placement {
         };
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
         let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
-        // Beside three storage replicas, a learner is the target of a move. If it is silent, it leaves before a dead
-        // voter does. Afterwards it would pass for a demoted replica, and the group would wait for its return.
+        // In a group that has three storage replicas, a learner is the target of a move. If that learner is unreachable
+        // and a voter is dead, remove the learner first. If the voter were removed first, the learner would look like
+        // an absent replica that was demoted, and the group would wait for its return.
         let silent_target = learner.filter(|learner| {
             !self.lacking.contains(&id) && absence::misses(&report, |it| it.id == learner.id)
         });
@@ -706,7 +720,8 @@ impl Placement {
                 self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
             return after_demotion.unwrap_or_else(|| self.next_of_complete(id, &left));
         }
-        // A group with a single voter waits for its existing learner, instead of adding more learners.
+        // If a group with a single voter already has a learner, do not add another one. Give the learner a vote, or
+        // remove it if its shard is dead or breaks the rules for nodes and zones.
         if let Some(Member { id: member, peer, az, .. }) = learner
             && configuration.votes() == 1
         {
@@ -717,7 +732,8 @@ impl Placement {
             };
             return Next::Order(leader, order, RETRY_NANOS);
         }
-        // An existing learner becomes the replacement at once, if its node and zone fit.
+        // If the group has a reachable learner on a suitable node and in a suitable zone, use that learner as the
+        // replacement, instead of creating a new member.
         let learner = learner.filter(|learner| !absence::misses(&report, |it| it.id == learner.id));
         let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));
         if let Some(Member { id: member, peer, az, .. }) = learner

@@ -1,5 +1,6 @@
-//! The blocking HTTP/1.1 client of commands, the canary, tests and benchmarks.
-//! The load generator's nonblocking codec shares its parser, [`split`].
+//! A blocking HTTP/1.1 client. It is used by CLI commands, by the canary (the cluster's availability probe), and by
+//! tests and benchmarks. The load generator has a nonblocking client of its own, which shares the response parser,
+//! [`split`].
 
 mod response;
 
@@ -23,7 +24,7 @@ pub trait Stream: Read + Write + Send + std::fmt::Debug {}
 
 impl<T: Read + Write + Send + std::fmt::Debug> Stream for T {}
 
-/// A blocking connection. The timeout is for connecting, and for each read and write.
+/// Opens a blocking TCP connection. `timeout` applies to connecting, and to each later read and write.
 pub fn connect(server: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&server, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
@@ -45,12 +46,12 @@ impl Connection {
         Connection::with_timeout(server, TIMEOUT)
     }
 
-    /// Connects with another timeout.
+    /// Connects to `server`. `timeout` applies to connecting, and to each later read and write.
     pub fn with_timeout(server: SocketAddr, timeout: Duration) -> io::Result<Connection> {
         Ok(Connection { server, stream: connect(server, timeout)? })
     }
 
-    /// The body of a page. Any status but 200 is an error.
+    /// Sends a GET request for `path`, and returns the response's body. Any status but 200 is an error.
     pub fn get(&mut self, path: &str) -> io::Result<Vec<u8>> {
         match self.request("GET", path, "", "")? {
             (200, body) => Ok(body),
@@ -99,14 +100,15 @@ pub fn read_response(
     Err(Error::other("the response has no length, or is too large"))
 }
 
-/// Converts `WouldBlock` to `TimedOut`. A socket reports its timeout as "Resource temporarily unavailable".
+/// Converts `WouldBlock` to `TimedOut`. A blocking socket reports its timeout as `WouldBlock`, whose message "Resource
+/// temporarily unavailable" does not mention a timeout.
 #[must_use]
 pub fn name_timeout(error: Error) -> Error {
     if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error }
 }
 
-/// Reads once, and retries after `EINTR`. On a socket with a timeout, any signal interrupts a read, such as the exit of
-/// a child process.
+/// Reads once, and retries after `EINTR`. The retry is needed because on a socket with a timeout, any signal interrupts
+/// a read, even the signal that a child process has exited.
 pub fn read_some(stream: &mut impl Read, bytes: &mut [u8]) -> io::Result<usize> {
     loop {
         match stream.read(bytes) {

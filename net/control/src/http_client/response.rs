@@ -10,7 +10,7 @@ pub enum Malformed {
     NotHttp(u8),
     /// An invalid status line or header.
     Head,
-    /// A length that is missing, invalid or too large.
+    /// The body's length is missing, invalid or too large, or the headers are too long.
     Length,
 }
 
@@ -27,7 +27,8 @@ pub struct Response<'a> {
     pub is_last: bool,
 }
 
-/// The first response in `bytes` and its length, if it is complete. A chunked body is assembled in `joined`.
+/// Parses the first response in `bytes`. Returns the response and the number of bytes that it occupies, or None if it
+/// is incomplete. A chunked body is assembled in `joined`.
 pub fn split<'a>(
     bytes: &'a [u8],
     joined: &'a mut Vec<u8>,

@@ -1,4 +1,5 @@
-//! Keeps a node's address in the node list current, and finds peers that have moved. It needs no leader.
+//! Keeps a node's address in the node list current, and finds peers whose addresses have changed. This works even while
+//! the system group has no leader.
 //!
 //! ```text
 //!   start ─ at its listed address? ─ yes ─► the shards dial their peers
@@ -46,17 +47,18 @@ const ASKED_MAX: usize = 16;
 const SOUGHT_MAX: usize = 3;
 /// The most peers whose responses a node needs before it announces a new address, however large the cluster is.
 const RESPONSES_MAX: usize = 4;
-/// How many steps a process waits after the node list has given its node another address. During the wait, another
-/// process with the same node id may respond at that address. The steps take at least ten seconds.
+/// How many calls of `Locator::step` a process waits after the node list has changed its node's address to one at which
+/// this process does not run. The wait gives another process with the same node id time to respond at the new address.
+/// That many steps take at least ten seconds.
 const DISPLACED_STEPS: u32 = 50;
 
 /// A node's machine and network. Calls may block for a few seconds.
 pub trait Surroundings {
     /// Whether this machine has the IP address.
     fn is_local(&mut self, ip: IpAddr) -> bool;
-    /// The IP address from which this machine would connect to `peer`.
+    /// The local IP address from which this machine would connect to `peer`. None if it cannot be determined.
     fn source_towards(&mut self, peer: SocketAddr) -> Option<IpAddr>;
-    /// The addresses of those `HOST:PORT` names that resolve.
+    /// Resolves `HOST:PORT` names to socket addresses. Names that do not resolve are skipped.
     fn resolve(&mut self, names: &[String]) -> Vec<SocketAddr>;
     /// Asks the nodes at these client addresses to describe themselves. Returns the responses, each with its address.
     fn describe(&mut self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, NodeDescription)>;
@@ -68,7 +70,8 @@ pub trait Surroundings {
 /// The settings and saved state with which a node's [`Locator`] starts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
-    /// Whether the node runs with `--accept-copy`.
+    /// Whether the node was started with `--accept-copy`, which lets it announce a new address even if its data
+    /// directory is a copy, or too few peers respond.
     pub accepts_copy: bool,
     /// The value of [`Locator::is_direct`] in the node's last run.
     pub is_direct: bool,
@@ -88,11 +91,13 @@ pub enum Obstacle {
     /// link to its old process, which ends in a moment.
     #[error("{0} has a link to another process with this node's id; stop one of the two processes")]
     TwinLinked(String),
-    /// The node list has just changed to this address for the node, although this process runs at the previous one.
-    /// This process waits until another process responds at the new address, or until `DISPLACED_STEPS` have passed.
+    /// The node list has just changed the node's address to the given one, although this process still runs at the
+    /// previous address. This process waits until another process responds at the new address, or until
+    /// `DISPLACED_STEPS` steps have passed.
     #[error("the cluster has just listed it at {0}, where a clone may be starting")]
     Displaced(SocketAddr),
-    /// The node's data directory is a copy, so an operator must decide.
+    /// The node's data directory was detected to be a copy. An operator must confirm that the original will never start
+    /// again.
     #[error(
         "its data directory is a copy; if the original will never start again, start this node with --accept-copy"
     )]
@@ -120,7 +125,7 @@ pub enum Obstacle {
     Rejected(#[from] TopologyError),
 }
 
-/// The result of a step.
+/// The result of one call of `Locator::step`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// A newer node list, if the step has produced one. The node must persist it and pass it to its shards before it
@@ -130,7 +135,8 @@ pub struct Outcome {
     pub obstacle: Option<Obstacle>,
 }
 
-/// One process's decisions about its node's address.
+/// The state machine that checks whether this process runs at the address that the node list has for its node, and
+/// decides when the process may announce a new address.
 #[derive(Debug)]
 pub struct Locator {
     setup: Setup,
@@ -180,7 +186,8 @@ impl Locator {
     }
 
     /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this flag, because
-    /// it cannot determine it any more once its address has changed.
+    /// it learns the value by comparing its listed address with the machine's addresses. That comparison says nothing
+    /// once the machine's address has changed.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.setup.is_direct
@@ -211,8 +218,8 @@ impl Locator {
                     && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
             });
             merge_responses(&mut list, unlinked.cloned().collect());
-            // Keep the known list unless the merged one is newer. A list that differs without being newer was edited,
-            // and peer links reject the node that has it.
+            // Keep the known list unless the merged one is newer. A list that differs without being newer must have
+            // been edited, and peers reject links from a node with such a list.
             if list.age() <= known.age() {
                 list.clone_from(known);
             }
@@ -271,7 +278,8 @@ impl Locator {
         let (listed, had_locations) = (list.nodes[place].clone(), list.has_locations());
         let responses = self.ask_peers(list, ASKED_MAX, around);
         if !list.nodes[place].begins_where(&listed) || !had_locations {
-            // The next step starts from the newer list.
+            // End this step without an announcement. The next step checks the address again, with the list that now
+            // includes the peers' changes.
             return Ok(());
         }
         let (twins, peers): (Vec<_>, Vec<_>) =
@@ -281,9 +289,9 @@ impl Locator {
         if twins.iter().any(|(at, _)| *at == listed.native[0]) {
             return Err(Obstacle::Twin(listed.native[0]));
         }
-        // The list now has another address for this node, so another process with the same id may have taken over. Such
-        // a process is silent while it discards its stale replicas, so wait for it. If this process dialed or announced
-        // its address meanwhile, the two would displace each other in turn.
+        // The list now has another address for this node, so another process with the same node id may have taken over.
+        // That process does not respond while it discards its stale replicas, so give it time. If this process dialed
+        // peers or announced its own address meanwhile, the two processes would keep overwriting each other's address.
         if let Some((home, steps @ ..DISPLACED_STEPS)) = &mut self.home
             && *home != listed.native[0]
             && !mine.iter().any(|(at, _)| *at == listed.native[0])
@@ -369,7 +377,8 @@ impl Locator {
         peers.cycle().skip(first).take(count.min(total)).collect()
     }
 
-    /// Queries all known addresses of this node and of `count` peers, and merges the responders' lists into `list`.
+    /// Asks this node and `count` peers to describe themselves, at all their known addresses. Merges the responders'
+    /// node lists into `list`, and returns the responses from this cluster, each with the address that it came from.
     fn ask_peers(
         &mut self,
         list: &mut Topology,
@@ -444,7 +453,8 @@ impl NodeDescription {
             && !self.missed.contains(&peer_of(place, ShardId(0)).0)
     }
 
-    /// The shard that leads the system group, if this node reaches that shard.
+    /// The peer number of the shard that leads the system group. None if no leader is known, or if this node does not
+    /// reach that shard.
     #[must_use]
     pub fn live_system_leader(&self) -> Option<u32> {
         self.system_leader.filter(|leader| !self.missed.contains(leader))
@@ -452,8 +462,8 @@ impl NodeDescription {
 }
 
 impl TopologyNode {
-    /// A copy of this configured entry, with `ip` in all client addresses, and in the peer addresses whose IP is
-    /// unspecified.
+    /// Returns a copy of this configured node entry, with `ip` as the IP address of all client addresses. `ip` also
+    /// replaces the IP address of those peer addresses that have an unspecified one, such as 0.0.0.0.
     fn reached_at(&self, ip: IpAddr) -> TopologyNode {
         let mut node = self.clone();
         let wildcards = node.peer.iter_mut().filter(|at| at.ip().is_unspecified());

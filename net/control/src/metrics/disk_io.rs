@@ -1,4 +1,5 @@
-//! The oldest disk operation of a shard, which other threads can read while the shard's thread is blocked.
+//! Tracks a shard's oldest unfinished disk operation. Other threads can read this information even while the shard's
+//! thread is blocked.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -33,7 +34,7 @@ impl DiskTask {
         DiskTask::DirectoryCheck,
     ];
 
-    /// The task of a shard's operation.
+    /// Classifies a shard's disk operation as a `DiskTask`.
     #[must_use]
     pub fn of(op: &DiskOp) -> DiskTask {
         match op {
@@ -44,7 +45,7 @@ impl DiskTask {
         }
     }
 
-    /// The task in words, as the subject of a log message.
+    /// Describes the kind of operation in words, such as "a write to the WAL", for use as the subject of a log message.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -82,7 +83,7 @@ impl DiskIo {
         self.directory.store(encode(since.map(|it| (it, DiskTask::DirectoryCheck))), Relaxed);
     }
 
-    /// The start and the task of the oldest operation in flight.
+    /// Returns the start time and the kind of the oldest disk operation in flight. None if no operation is in flight.
     #[must_use]
     pub fn oldest(&self) -> Option<(Nanos, DiskTask)> {
         let both = [&self.shard, &self.directory].map(|it| it.load(Relaxed));

@@ -1,11 +1,11 @@
 //! A log-linear latency histogram that one thread writes and others read.
 //!
-//! Values are nanoseconds. Below 32 each value has its own bucket; above, every power of two is
-//! divided into 32 equal buckets, so a bucket is at most 1/32 of its lower bound wide (3.1 %), and
-//! its middle is at most 1.6 % away from any value in it. This is the layout of HdrHistogram (Gil
-//! Tene) with five bits of precision; recording is a shift, an index and three plain stores, with
-//! no allocation and no lock prefix. Percentiles are computed by the `hdrhistogram` crate from a
-//! [`LatencyHistogram::snapshot`], in the control lane.
+//! Values are nanoseconds. Each value below 32 has its own bucket. From 32 on, the range between two consecutive powers
+//! of two (an *octave*) is divided into 32 equal buckets. A bucket's width is thus at most 1/32 of its lower bound (3.1
+//! %), and its middle is at most 1.6 % away from any value in it. This is the layout of HdrHistogram (Gil Tene) with
+//! five bits of precision. Recording a value takes a shift, an index and three plain stores, with no allocation and no
+//! atomic read-modify-write instruction. The operator HTTP server computes percentiles from a
+//! [`LatencyHistogram::snapshot`], with the `hdrhistogram` crate.
 //!
 //! ```text
 //!   value   0 … 31 │ 32 … 63 │ 64 … 127 │ 128 … 255 │ …  │ 2^39 … 2^40-1 (18 minutes) │ more
@@ -17,13 +17,15 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use hdrhistogram::Histogram;
 
-/// Bits of a value below its leading one that choose the bucket.
+/// The number of bits after a value's leading 1 bit that select its bucket, among the buckets of the same power of two.
 const PRECISION_BITS: u32 = 5;
 /// Buckets per power of two.
 const BUCKETS_PER_OCTAVE: usize = 1 << PRECISION_BITS;
-/// Values from 2^40 ns (18 minutes) on share the last bucket; every timeout is far below.
+/// The number of bits in the largest value that the histogram distinguishes. All values from 2^40 ns (18 minutes) on
+/// count in the last bucket. Every timeout is far shorter than that.
 const VALUE_BITS: u32 = 40;
-/// Values below 32 exactly, then 35 octaves.
+/// The total number of buckets: one for each value below 32, and then 32 for each of the 35 powers of two from 2^5 to
+/// 2^39.
 const BUCKETS: usize = BUCKETS_PER_OCTAVE * (VALUE_BITS - PRECISION_BITS + 1) as usize;
 
 /// The lowest bucket bound in `/metrics`, as a power of two of nanoseconds: about 1 µs.
@@ -42,7 +44,8 @@ const fn bucket_of(value: u64) -> usize {
         return value as usize;
     }
     let shift = 63 - value.leading_zeros() - PRECISION_BITS;
-    // value >> shift lies in 32..64: its octave's 32 buckets follow those of all smaller octaves.
+    // `value >> shift` lies in 32..64, and selects one of the 32 buckets of the value's power of two. Those 32 buckets
+    // come after the buckets of all smaller powers of two.
     shift as usize * BUCKETS_PER_OCTAVE + (value >> shift) as usize
 }
 
@@ -55,7 +58,7 @@ const fn lower_bound(bucket: usize) -> u64 {
     ((bucket - shift * BUCKETS_PER_OCTAVE) as u64) << shift
 }
 
-/// The value that stands for a bucket.
+/// The midpoint of a bucket's range, which represents all values in the bucket.
 const fn middle(bucket: usize) -> u64 {
     let low = lower_bound(bucket);
     low + (lower_bound(bucket + 1) - low - 1) / 2
@@ -119,9 +122,9 @@ impl LatencyHistogram {
         copy
     }
 
-    /// The buckets for `/metrics`: each upper bound in seconds, with its count. The last bound is infinite, and is
-    /// printed as `+Inf`. A value equal to a bound counts in the next bucket, which differs from the format by one
-    /// nanosecond.
+    /// Returns the buckets for `/metrics`: each upper bound in seconds, with the number of values in that bucket alone.
+    /// The last bound is infinite, and is printed as `+Inf`. A value equal to a bound counts in the next bucket.
+    /// OpenMetrics defines bounds as inclusive, so each bound is off by one nanosecond.
     #[must_use]
     pub fn export(&self) -> Vec<(f64, u64)> {
         let mut bounds = Vec::with_capacity((EXPORT_BITS_MAX - EXPORT_BITS_MIN) as usize + 2);

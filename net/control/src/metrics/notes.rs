@@ -5,7 +5,8 @@ use std::sync::PoisonError;
 use super::ShardMetrics;
 use crate::condition::Condition;
 
-/// A slow, stalled or unreachable shard, as the publishing shard sees it.
+/// A report that some shard is slow, stalled (running, but unable to follow its leaders) or unreachable. It is the view
+/// of the shard that publishes the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionNote {
     /// The name of the shard's node.
@@ -22,9 +23,9 @@ pub struct ConditionNote {
 /// are at risk for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RiskNote {
-    /// The number of such groups.
+    /// The number of groups that are at risk for this reason.
     pub groups: u64,
-    /// The ids of some of those groups.
+    /// The ids of some of the groups at risk.
     pub named: Vec<u64>,
     /// The reason, in words for operators.
     pub reason: String,
@@ -53,7 +54,7 @@ impl ShardMetrics {
         }
     }
 
-    /// The risks as last published.
+    /// Returns the shard's last published notes on the groups that could not survive the loss of another member.
     #[must_use]
     pub fn risks(&self) -> Vec<RiskNote> {
         self.risks.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -72,7 +73,8 @@ impl ShardMetrics {
         self.nodes_down.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes whether the shard can shut down. Never blocks: a skipped update is soon repeated.
+    /// Publishes whether the shard can shut down without making a group unavailable. Never blocks: the update is
+    /// skipped while a reader holds the lock. The shard soon publishes again.
     pub fn publish_leave(&self, note: LeaveNote) {
         if let Ok(mut held) = self.leave.try_lock() {
             *held = note;

@@ -42,7 +42,8 @@ pub struct PartitionStatus {
     pub applied_slot: u64,
     /// The last slot that the last checkpoint contains.
     pub checkpoint_slot: u64,
-    /// The time and result of the last comparison of the replicas. Only the leader's node reports it.
+    /// The time and result of the last check that the partition's replicas have the same data. Only the leader's node
+    /// reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<ComparisonStatus>,
     /// Whether this node leads the partition.

@@ -58,9 +58,9 @@ impl ShardsLog {
     }
 }
 
-/// Whether `name` is a reason for rejecting a handshake that is counted but never logged. That applies to the reasons
-/// that occur in normal connection setup. It also applies to `malformed`, because the specific defect is logged under
-/// its own name.
+/// Whether `name` is a reason for rejecting a handshake that is counted but never logged. The reasons that occur in
+/// normal connection setup are never logged. Neither is `malformed`, because the specific defect is logged under its
+/// own name.
 fn is_never_logged(name: &str) -> bool {
     let unspoken =
         |reason: &HelloRefusal| reason.is_ordinary() || *reason == HelloRefusal::Malformed;

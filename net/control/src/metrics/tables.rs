@@ -1,4 +1,4 @@
-//! A shard's or a router thread's responses, by table and outcome.
+//! Counts the responses of a shard or a router thread, by table and outcome.
 //!
 //! ```text
 //!   response ─► TableCounter, by table id ── now and then, try_lock ──► totals, by table name ◄── control lane
@@ -60,7 +60,8 @@ pub struct TableCounter {
 }
 
 impl TableCounter {
-    /// Counts the response to a request of this kind for the table that [`table_of`] found.
+    /// Counts one response with this `outcome` to a request of this `kind`. `table` is the table id that [`table_of`]
+    /// returned for the request.
     #[inline]
     pub fn count(&mut self, table: u64, kind: Kind, outcome: Outcome) {
         if table == 0 || (self.by_id.len() >= IDS_MAX && !self.by_id.contains_key(&table)) {

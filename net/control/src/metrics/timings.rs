@@ -9,7 +9,8 @@ use forebay_core::time::Nanos;
 
 use super::LatencyHistogram;
 
-/// The latency from which a request counts as slow. It is far above a healthy write's, and below the SDKs' timeouts.
+/// The latency from which a request counts as slow. It is far above the latency of a healthy write, and below the AWS
+/// SDKs' timeouts.
 const SLOW_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// A shard or a router thread logs at most one line about slow requests in this time.
 const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
@@ -42,7 +43,7 @@ impl Stage {
 /// The name of a DynamoDB API operation, and one router thread's latency histogram for that operation.
 pub type ApiLatency = (&'static str, Arc<LatencyHistogram>);
 
-/// A shard's histograms by stage.
+/// A shard's latency histograms, including one for each `Stage` in which a request can wait.
 #[derive(Debug, Default)]
 pub struct Timings {
     stages: [LatencyHistogram; Stage::ALL.len()],
@@ -74,7 +75,7 @@ pub struct SlowLog<T> {
     due_at: Nanos,
 }
 
-/// The slowest request since the last line.
+/// The slowest request since the last log line about slow requests.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Slowest<T> {
     /// The request that the log line describes.

@@ -62,10 +62,11 @@ impl ZonesStatus {
         }
     }
 
-    /// The lease that the manual recommends for this round trip: the default plus two round trips, rounded up.
+    /// Returns the leader lease duration, in milliseconds, that the manual recommends for this round-trip time between
+    /// zones: the default lease plus two round trips, rounded up.
     #[must_use]
     pub fn suitable_lease_millis(round_trip_nanos: u64) -> u32 {
-        // A few milliseconds of jitter do not change the advice.
+        // Round down to a multiple of 10 ms, so that a few milliseconds of jitter do not change the recommended lease.
         let round_trip_millis = round_trip_nanos / Nanos::PER_MILLI / 10 * 10;
         let millis =
             LivenessSettings::DEFAULT.lease_nanos / Nanos::PER_MILLI + 2 * round_trip_millis;

@@ -9,7 +9,8 @@ use crate::metrics::ShardMetrics;
 /// The shards of one node that have the same condition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnhealthyNode {
-    /// The `HOST:PORT` under which the cluster lists the node. It may be the reporting node.
+    /// The `HOST:PORT` under which the cluster lists the unhealthy node. The unhealthy node may be the one that makes
+    /// this report.
     pub node: String,
     /// The affected shards, among those that the reporting node has links to.
     pub shards: BTreeSet<u16>,
@@ -24,7 +25,8 @@ pub struct UnhealthyNode {
     pub seconds: f64,
 }
 
-/// Merges the conditions that a node's shards have published.
+/// Builds the list of unhealthy nodes from the reports that this node's `shards` have published. Reports with the same
+/// node and the same condition are merged into one entry.
 pub(super) fn unhealthy_nodes<'a>(
     shards: impl Iterator<Item = &'a ShardMetrics>,
     now_boottime_nanos: u64,

@@ -1,8 +1,8 @@
-//! Shard metrics in the OpenMetrics text format, by the `prometheus-client` encoder.
+//! Encodes the shards' metrics in the OpenMetrics text format, with the `prometheus-client` crate.
 //!
-//! Nothing is registered value by value: one collector walks the shards at scrape time and reads
-//! their atomics. Every name starts with `forebay_` and ends in its unit (counters add `_total`);
-//! per shard values carry the label `shard`.
+//! The metrics are not registered individually. Instead, one collector visits all shards at scrape time and reads their
+//! atomics. Every metric name starts with `forebay_` and ends in its unit, and a counter's name also gets the suffix
+//! `_total`. A value that belongs to one shard carries the label `shard`.
 
 use std::collections::BTreeMap;
 use std::fmt::Error;
@@ -42,7 +42,8 @@ pub(super) fn encode(
 #[derive(Debug)]
 struct Scrape {
     shards: Vec<Arc<ShardMetrics>>,
-    /// The TLS state of the node and of each role. Their counters are added up.
+    /// The TLS state of the node, and of each router, MemDS server or GAC server in the process. Their counters are
+    /// added up.
     tls: Vec<Arc<NodeTls>>,
     roles: Vec<Arc<dyn RoleSource>>,
     control: Arc<ControlCounters>,

@@ -54,7 +54,7 @@ use status::{Health, NodeStatus};
 pub trait ControlSource: Send + Sync + 'static {
     /// Whether the node can serve, for `/health`.
     fn health(&self) -> Health;
-    /// The requests that the running node rejects, for `/health`.
+    /// The node's current outages (which requests it rejects, and why), for `/health`.
     fn outages(&self) -> Vec<Outage>;
     /// The node's full status, for `/status`.
     fn status(&self) -> NodeStatus;

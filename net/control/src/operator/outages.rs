@@ -17,13 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::metrics::{Gauge, ShardMetrics};
 
-/// How long a condition must last to be reported. A shorter one may be transient.
+/// How long a cause of rejections, such as a full disk, must last before it is reported as an outage. A cause that has
+/// lasted less may be transient.
 const SETTLES_NANOS: u64 = 2_000_000_000;
-/// How long a group must lack a leader to be reported. A shorter gap is an election or the cluster's start, which
-/// clients wait out.
+/// How long a group must lack a leader before that is reported as an outage. Shorter periods without a leader occur
+/// during elections and at the cluster's start, and clients wait until they are over.
 const ELECTION_NANOS: u64 = 6_000_000_000;
-/// How long after a peer's last rejection of a handshake this node still counts as rejected by its peers. Links dial
-/// again every few seconds, so a peer that still rejects this node does so again within this time.
+/// How long after a peer's last rejection of a handshake this node still counts as rejected by its peers. This node
+/// tries to reconnect every few seconds, so a peer that keeps rejecting it causes a new rejection within this time.
 const REFUSED_AGAIN_NANOS: u64 = 30_000_000_000;
 /// How often the log repeats an ongoing outage.
 const AGAIN: Duration = Duration::from_secs(600);
@@ -52,7 +53,7 @@ pub enum Cause {
     /// All GAC (global admission control) servers are lost. A table's capacity is then no longer redistributed to the
     /// shards that get its traffic.
     NoGac,
-    /// Several routers cannot connect to the client ports, although the node's peers reach it.
+    /// Several routers cannot connect to this node's client ports, although the other nodes can reach this node.
     Unreachable,
 }
 
@@ -79,7 +80,7 @@ impl Cause {
 pub struct Outage {
     /// The requests that are rejected.
     pub what: String,
-    /// A [`Cause::name`].
+    /// The cause of the outage, as a [`Cause::name`].
     pub why: String,
     /// When the outage began, in UTC.
     pub since: String,

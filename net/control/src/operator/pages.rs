@@ -48,7 +48,8 @@ impl Labelled {
 /// A metric family of `/metrics`: one name, with a value for each set of labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Family {
-    /// The name without the prefixes `forebay_` and the role. It ends in the unit.
+    /// The metric's name, without the prefix `forebay_` and without the role's name that follows that prefix. The name
+    /// ends in the metric's unit.
     pub name: &'static str,
     /// The help text, one sentence.
     pub help: &'static str,
@@ -71,8 +72,8 @@ impl Family {
     }
 }
 
-/// The source of the operator pages of a role without shards, such as a router or a MemDS server. All methods run on
-/// control threads.
+/// The interface through which the operator HTTP server reads the data of a *role*: a server without shards, such as a
+/// router or a MemDS server. All methods run on the operator HTTP server's threads.
 pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
     /// The role's name, one word. The names of its metrics begin with it.
     fn role(&self) -> &'static str;
@@ -82,11 +83,11 @@ pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
     fn status(&self) -> serde_json::Value;
     /// The role's metrics, for `/metrics`.
     fn metrics(&self) -> Vec<Family>;
-    /// A router's responses by table.
+    /// A router's counts of responses, by table.
     fn table_counts(&self) -> TableCounts {
         TableCounts::default()
     }
-    /// A router's histograms of the DynamoDB API, from all its threads.
+    /// A router's latency histograms for the operations of the DynamoDB API, from all its threads.
     fn api_latencies(&self) -> Vec<crate::metrics::ApiLatency> {
         Vec::new()
     }
@@ -94,13 +95,14 @@ pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
     fn tls(&self) -> Option<Arc<NodeTls>> {
         None
     }
-    /// When the first of the role's certificates expires, in seconds since 1970.
+    /// The earliest expiry time among the role's certificates, in seconds since 1970.
     fn certificate_ends_at(&self) -> Option<u64> {
         self.tls()?.ends_at()
     }
 }
 
-/// Builds the HTTP responses, for a node or for another role.
+/// Builds the responses of the operator HTTP server, either for a node or for a server without shards (a router, a
+/// MemDS server or a GAC server).
 pub(super) trait Pages: Send + Sync + 'static {
     fn role(&self) -> &'static str;
     fn health(&self) -> Response<Full<Bytes>>;
@@ -108,7 +110,7 @@ pub(super) trait Pages: Send + Sync + 'static {
         self.health()
     }
     fn status(&self) -> Response<Full<Bytes>>;
-    /// The response of `/heat`. None for a role without tables.
+    /// The response of `/heat`, which shows the load by table and partition. None for a server that has no tables.
     fn heat(&self) -> Option<Response<Full<Bytes>>> {
         None
     }
@@ -207,7 +209,7 @@ impl Pages for OfNode {
     }
 }
 
-/// The pages of a role without shards.
+/// The operator HTTP pages of a server without shards: a router, a MemDS server or a GAC server.
 pub(super) struct OfRole(pub(super) Arc<dyn RoleSource>);
 
 impl Pages for OfRole {

@@ -34,8 +34,9 @@ use tokio::sync::Semaphore;
 use super::pages::{OfNode, OfRole, Pages, RoleSource};
 use super::{ControlSource, exposition};
 
-/// How long a connection may be silent before it has to make room. A client sends its request as soon as it connects,
-/// and health checks commonly time out after a second.
+/// How long a connection must have been silent before the server, at its connection limit, may close it to accept a new
+/// one. The time can be short, because a client sends its request as soon as it connects. It must be short, because a
+/// health check that waits to be accepted commonly times out after a second.
 const PATIENCE_NANOS: u64 = 100_000_000;
 
 /// The address and the limits of the operator HTTP server. The defaults suit every node.
@@ -48,7 +49,7 @@ pub struct ControlConfig {
     pub core: Option<usize>,
     /// The most concurrent connections: enough for a few people and a few scrapers.
     pub connections_max: usize,
-    /// The maximum size of a request's head. hyper's smallest buffer is 8 KiB.
+    /// The maximum size of a request's line and headers. hyper does not support a limit below 8 KiB.
     pub header_bytes_max: usize,
     /// The most headers in one request.
     pub headers_max: usize,
@@ -56,7 +57,7 @@ pub struct ControlConfig {
     pub header_timeout: Duration,
     /// How long the server waits for its data source (a `ControlSource` or a `RoleSource`) to produce a response.
     pub answer_timeout: Duration,
-    /// How long a connection may stay open. Scrapers reconnect.
+    /// How long a connection may stay open. Closing it is harmless, because metrics scrapers reconnect.
     pub connection_lifetime: Duration,
     /// The most requests that call the server's data source (a `ControlSource` or a `RoleSource`) concurrently.
     pub work_max: usize,
@@ -99,7 +100,7 @@ pub enum ControlError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The threads could not be created: a limit on processes or memory.
+    /// The server's threads could not be created, because the system's limit on processes or memory was reached.
     #[error("the control threads cannot start: {0}")]
     Threads(io::Error),
 }
@@ -132,7 +133,7 @@ impl ControlCounters {
         self.timeouts.load(Relaxed)
     }
 
-    /// Connections that were closed to make room at the limit.
+    /// The number of connections that were closed at the connection limit, so that a new connection could be accepted.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
@@ -148,7 +149,8 @@ pub enum ClusterPage {
     Quorums,
 }
 
-/// A function that renders a [`ClusterPage`]. It runs on a control thread, and may block for a moment.
+/// A function that renders a [`ClusterPage`]. It runs on a thread of the operator HTTP server, and may block for a
+/// moment.
 pub type Overview = Box<dyn Fn(ClusterPage) -> String + Send + Sync>;
 
 /// A function that checks whether a node's replicas are ready, for `/ready`. If they are not, its error is the reason.
@@ -164,7 +166,7 @@ pub struct ControlServer {
 }
 
 impl ControlServer {
-    /// Binds the address and starts the threads, for a node.
+    /// Starts the operator HTTP server of a node: binds the address and starts the threads.
     pub fn start(
         config: ControlConfig,
         source: Arc<dyn ControlSource>,
@@ -172,7 +174,8 @@ impl ControlServer {
         ControlServer::start_pages(config, Box::new(OfNode(source)))
     }
 
-    /// Binds the address and starts the threads, for a role without shards.
+    /// Starts the operator HTTP server of a router, a MemDS server or a GAC server: binds the address and starts the
+    /// threads.
     ///
     /// # Errors
     /// The same as for [`ControlServer::start`].
@@ -262,7 +265,7 @@ impl Drop for ControlServer {
 fn bind(at: SocketAddr) -> io::Result<TcpListener> {
     let domain = socket2::Domain::for_address(at);
     let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None)?;
-    // A restart must not wait for the last connection's TIME_WAIT.
+    // Let a restarted server bind the port even while connections of the previous process are still in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&at.into())?;
@@ -304,7 +307,8 @@ async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
                 Ok::<_, Infallible>(response)
             });
             let connection = http.serve_connection(TokioIo::new(stream), respond);
-            // Any error is the client's, and hyper has already responded with 4xx where it could.
+            // Ignore the result. Any error was caused by the client, and hyper has already responded with 4xx where it
+            // could.
             let _ = tokio::time::timeout(config.connection_lifetime, connection).await;
         }
     };
@@ -406,7 +410,8 @@ impl Service {
             "text/html; charset=utf-8",
             overview(ClusterPage::Overview).into(),
         );
-        // The page shows users' keys: the browser may run no script, and load nothing.
+        // The page shows item keys, which users choose and which could contain markup. So forbid the browser to run
+        // scripts or to load anything.
         let policy = HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
         response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
         response

@@ -26,15 +26,15 @@ pub struct NodeSource {
     pub shard_dirs: Vec<String>,
     /// How writes are made durable: `dsync` or `linked_fdatasync`.
     pub durable_mode: String,
-    /// Whether the shards' threads are pinned.
+    /// Whether the shards' threads are pinned to CPU cores.
     pub pinned: bool,
-    /// When the process began to serve its control port.
+    /// When the process started its operator HTTP server.
     pub started: Instant,
     /// The node's certificates, and its TLS counters.
     pub tls: Option<Arc<NodeTls>>,
     /// The router, MemDS server and GAC server that run in the node's process. Each is added once it has started.
     pub roles: Arc<Mutex<Vec<Arc<dyn RoleSource>>>>,
-    /// Each shard's address and metrics, in order.
+    /// Each shard's address and metrics, ordered by shard number.
     pub shards: Vec<(SocketAddr, Arc<ShardMetrics>)>,
 }
 
@@ -107,7 +107,7 @@ impl ControlSource for NodeSource {
     }
 }
 
-/// [The clock of the shards](crate::ring::now), in nanoseconds.
+/// Returns the current time on [the clock of the shards](crate::ring::now), CLOCK_BOOTTIME, in nanoseconds.
 #[must_use]
 pub fn boottime_nanos() -> u64 {
     crate::ring::now().0

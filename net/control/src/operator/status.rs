@@ -31,7 +31,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// The health that the shards' phases imply.
+    /// Computes a node's health from the lifecycle phases of its shards, such as recovering, serving or failed.
     #[must_use]
     pub fn of_shards<'a>(shards: impl Iterator<Item = &'a ShardMetrics>) -> Health {
         let (mut state, mut risks) = (None, Vec::new());
@@ -79,17 +79,18 @@ pub struct NodeStatus {
     pub name: Option<String>,
     /// The binary's version.
     pub version: String,
-    /// Seconds since the process started serving its control port.
+    /// Seconds since the process started its operator HTTP server.
     pub uptime_seconds: f64,
     /// The node's data directory.
     pub data_dir: String,
-    /// How writes are made durable: `dsync` or `linked_fdatasync`, or `portable` if `dev` runs without io_uring.
+    /// How writes are made durable: `dsync` or `linked_fdatasync`, or `portable` if `forebay dev` runs without
+    /// io_uring.
     pub durable_mode: String,
     /// Whether the shards' threads are pinned to cores.
     pub pinned: bool,
     /// The node's health, as in `/health`.
     pub health: Health,
-    /// The requests that the running node rejects.
+    /// The node's current outages: which requests it rejects, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refuses: Vec<Outage>,
     /// The nodes that this node finds slow, stalled or unreachable, which may include itself.
@@ -98,7 +99,8 @@ pub struct NodeStatus {
     /// Problems with the node's wall clock, in words for operators.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clock_problems: Vec<String>,
-    /// The round trips to the cluster's zones, and the lease; absent on a standalone node.
+    /// The round-trip times to the cluster's availability zones, and the duration of the leader lease. Absent on a
+    /// standalone node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<ZonesStatus>,
     /// The status of each shard, in order.
@@ -133,7 +135,7 @@ pub struct ShardStatus {
     /// Corruption found on the shard's disk.
     #[serde(default)]
     pub damage: DamageStatus,
-    /// The shard's members of replicated groups. Absent on a standalone node.
+    /// Statistics of the shard's replicas and of its links to other shards. Absent on a standalone node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<ReplicationStatus>,
     /// Requests by kind. Kinds that have not occurred are omitted.
@@ -181,7 +183,7 @@ pub struct CacheStatus {
     pub evictions: u64,
 }
 
-/// A shard's overlay.
+/// Statistics of a shard's overlay: the in-memory table (memtable) of writes that are not yet in the B-tree.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct OverlayStatus {
@@ -201,26 +203,26 @@ pub struct CheckpointStatus {
     pub duration_milliseconds: f64,
     /// Pages written by all checkpoints.
     pub written_pages: u64,
-    /// Size of the pages file.
+    /// The size of the file that holds the shard's B-tree pages.
     pub pages_file_bytes: u64,
-    /// Unused blocks in the pages file.
+    /// The number of unused blocks in the file that holds the shard's B-tree pages.
     pub pages_free_blocks: u64,
 }
 
-/// A shard's recovery.
+/// The progress of a shard's recovery, in which the shard replays its WAL at startup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoveryStatus {
-    /// Log bytes read so far.
+    /// The bytes of the WAL that the recovery has read so far.
     pub replayed_bytes: u64,
-    /// Log bytes to read.
+    /// The total bytes of the WAL that the recovery must read.
     pub total_bytes: u64,
-    /// Entries applied.
+    /// The number of log entries that the recovery has applied.
     pub applied_entries: u64,
     /// The duration of the recovery, once it has finished.
     pub duration_milliseconds: f64,
 }
 
-/// A shard's ring and event loop.
+/// The counters of a shard's io_uring and event loop.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct RingStatus {
@@ -244,13 +246,13 @@ pub struct DamageStatus {
     pub pages_repaired: u64,
     /// The number of the shard's replicas whose data is corrupt and waits to be replaced.
     pub members: u64,
-    /// Corrupt ranges of the WAL that were still needed.
+    /// The number of corrupt ranges in the WAL whose contents were still needed.
     pub log_ranges: u64,
     /// The number of the shard's replicas that were lost together with its WAL, and wait to be replaced.
     pub members_lost: u64,
 }
 
-/// A shard's members of replicated groups, and its links to other shards.
+/// Statistics of a shard's replicas (its members of Paxos groups), and of its links to other shards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct ReplicationStatus {
@@ -353,9 +355,9 @@ impl ReplicationStatus {
 /// Groups that lack a replica, or could not survive the loss of another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RiskStatus {
-    /// The number of such groups.
+    /// The number of groups that are at risk for this reason.
     pub groups: u64,
-    /// The ids of some of those groups.
+    /// The ids of some of the groups at risk.
     pub named: Vec<u64>,
     /// The reason, in words for operators.
     pub reason: String,
@@ -402,8 +404,8 @@ pub struct CountStatus {
 }
 
 impl ShardStatus {
-    /// The status that the shard's metrics describe. `now_boottime_nanos` is CLOCK_BOOTTIME, the
-    /// clock of the shards.
+    /// Builds a shard's status from its metrics `m`. `native` is the shard's client address. `now_boottime_nanos` is
+    /// the current time on the shards' clock, CLOCK_BOOTTIME.
     #[must_use]
     pub fn of_metrics(native: String, m: &ShardMetrics, now_boottime_nanos: u64) -> ShardStatus {
         let names = m.names();

@@ -1,4 +1,4 @@
-//! Puts binary formats into JSON, as Base64.
+//! Serializes binary values, such as keys and partition records, as Base64 strings in JSON.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -7,7 +7,7 @@ use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A key or a value.
+/// The bytes of a key or a value, serialized as a Base64 string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bytes(#[serde(with = "self")] pub Vec<u8>);
 
@@ -45,7 +45,8 @@ impl Encoded for PartitionRecord {
     }
 }
 
-/// The encoding is the first key's length in two bytes, the first key, and the end key if there is one.
+/// A key range is encoded as the first key's length in two bytes, then the first key, and then the end key if there is
+/// one.
 impl Encoded for KeyRange {
     fn encode(&self) -> Vec<u8> {
         let (first, end) = (self.first().as_bytes(), self.end().map(Separator::as_bytes));

@@ -59,9 +59,9 @@ pub struct Seal {
     /// The group's [era](forebay_core::ids::Ballot::era) (its count of forced recoveries) when this row was written.
     #[serde(default)]
     pub era: u64,
-    /// Whether the partition's change feed reports `floor_micros` to the archive as the time of its recovery. From that
-    /// time on, the feed's records then supersede those of the history before the recovery. The shard sets this, from
-    /// cluster version 16 on.
+    /// Whether the partition's change feed reports `floor_micros` to the archive as the time of the partition's
+    /// recovery. If it does, the feed's records supersede the records that the partition had archived before the
+    /// recovery, from that time on. The shard sets this field, from cluster version 16 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supersedes: bool,
 }

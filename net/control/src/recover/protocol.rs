@@ -31,14 +31,16 @@ pub struct ReplicaId {
 pub enum RecoverCommand {
     /// Counts the groups that the shard leads and serves under a valid lease.
     Count,
-    /// Lists the shard's replicas from this position on. The first page is at 0.
+    /// Lists one page of the shard's replicas. The field is the position at which the page starts: 0 for the first
+    /// page, and the previous page's `next` otherwise.
     Survey(u32),
     /// Reads one page of the table definitions that the node keeps locally, beginning after the table with this id.
     /// Only shard 0 accepts this command.
     Definitions(TableId),
     /// Reads a replica's reserved rows: the rows of its B-tree that are not items, such as change records and locks.
     Inspect(ReplicaId),
-    /// Asks whether a replica has applied the archive's record with this position and hash.
+    /// Asks whether a replica has applied a change record that the archive holds. The two numbers are the record's
+    /// position in the change feed, and its hash.
     HasRecord(ReplicaId, u64, u64),
     /// Reads one page of a replica's items, from this key on. If the key is that of a reserved row, the command reads
     /// reserved rows instead of items. For the system group, secrets and audit records are left out.
@@ -80,7 +82,7 @@ pub enum RecoverStep {
         replica: ReplicaId,
         /// The surviving replicas, including the future leader.
         survivors: Vec<ReplicaId>,
-        /// The group's highest known ballot.
+        /// The highest ballot that the recovery has seen in the group. The forced leader chooses a higher one.
         seen: Ballot,
     },
     /// Proposes these rows (keys and values) to the replica's log, unchanged. The shard may take only the first rows,
@@ -89,7 +91,8 @@ pub enum RecoverStep {
     /// Replaces the system group's access keys with these keys, if the given revision is newer than that of the stored
     /// keys.
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
-    /// Replaces those entries of the system group's access list that are older than these. Since cluster version 17.
+    /// Restores entries of the system group's access list. Each given entry replaces the stored one if the stored one
+    /// is older. Since cluster version 17.
     RestoreAccess(ReplicaId, Ballot, Vec<Change>),
     /// Makes a shard read the access keys and the region pairings from its replica of the system group, and keep them
     /// in memory for `WriteSecrets`. These secrets are thus never sent to `forebay admin recover`. Since cluster
@@ -136,9 +139,9 @@ pub enum RecoverAnswer {
     /// The response to [`RecoverCommand::Read`]: keys with their values, and the key at which the next page starts.
     /// That key is None on the last page.
     Rows(Vec<(Bytes, Bytes)>, Option<Bytes>),
-    /// The number of rows that were proposed.
+    /// The response to `RecoverStep::Write`: the number of rows that the shard has proposed to the replica's log.
     Written(usize),
-    /// The step is done, under this ballot.
+    /// The step is done. The field is the ballot under which it was executed.
     Ballot(Ballot),
     /// The step is done.
     Done,
@@ -172,7 +175,7 @@ pub struct ShardSurvey {
     pub free_bytes: u64,
     /// The shard's clock, in microseconds since 1970.
     pub now_micros: u64,
-    /// The highest ballot under which a leader of the system group has announced itself.
+    /// The highest ballot that this shard has seen in an announcement of the system group's leader.
     pub system_ballot: Ballot,
     /// The replicas of this page.
     pub replicas: Vec<ReplicaReport>,
@@ -192,11 +195,11 @@ pub enum Activity {
     Forced,
     /// The replica was removed, or has lost its WAL.
     Ended,
-    /// The replica's log contradicts its leader's.
+    /// The replica has stopped taking part in its group, because its log and its leader's log contradict each other.
     Contradicted,
 }
 
-/// The state of one replica, as far as its shard knows it without reading a page.
+/// The state of one replica, as far as its shard knows it without reading a B-tree page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
     /// The replica's group, member id and shard.
@@ -206,13 +209,13 @@ pub struct ReplicaReport {
     /// The replica's key range, as of its applied slot.
     #[serde(with = "encoded")]
     pub range: KeyRange,
-    /// The epoch of that range.
+    /// The version number of the replica's key range. It is incremented whenever the range changes.
     pub epoch: u64,
-    /// The group whose split created this one.
+    /// The group whose split created this replica's group. None if the group was not created by a split.
     pub parent: Option<GroupId>,
     /// The replica's role in the group.
     pub activity: Activity,
-    /// The active configuration, and the pending ones.
+    /// The group's active membership configuration, and the pending ones, as this replica knows them.
     #[serde(with = "encoded")]
     pub configurations: Vec<ConfigurationAt>,
     /// The highest ballot that the replica has promised.
@@ -228,7 +231,7 @@ pub struct ReplicaReport {
     /// The revision of the table's features (such as indexes, stream and TTL) that the partition is configured with.
     /// Only a leader reports it.
     pub revision: u64,
-    /// The partition's open transactions that are overdue. Only a leader reports them.
+    /// The transactions that have been open in the partition for too long. Only a leader reports them.
     pub transactions: Vec<OpenTransaction>,
 }
 
@@ -254,9 +257,9 @@ pub struct OpenTransaction {
 pub struct ReplicaDetails {
     /// The description of the replica's table.
     pub description: Bytes,
-    /// The time of the replica's last record for the archive.
+    /// The time of the last record in the replica's change feed, which the archive reads.
     pub feed_micros: u64,
-    /// The time of the replica's last record for other consumers.
+    /// The time of the last record in the replica's change queue, which indexes, streams and other regions read.
     pub queue_micros: u64,
     /// The time up to which the replica has all acknowledged writes. A replica that a recovery has forced to lead may
     /// have later records, but they do not raise this time. They may come from a deposed leader, and no quorum may have

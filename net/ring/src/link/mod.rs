@@ -44,16 +44,16 @@
 //! module).
 //!
 //! # Guarantees
-//! On one connection, messages arrive complete, validated, in order and at most once. When a connection is lost, so
-//! are its queued messages. That meets the needs of [`forebay_core::paxos`], which tolerates more. Memory is
-//! bounded: see [`LinkSettings`] and `outbox`.
+//! On one connection, messages arrive complete, validated, in order and at most once. When a connection is lost, so are
+//! its queued messages. These guarantees suffice for [`forebay_core::paxos`], which would also work with weaker ones.
+//! Memory is bounded: see [`LinkSettings`] and `outbox`.
 //!
-//! A frame's length is verified only by the checksum of the complete frame. With one flipped bit in the length,
-//! megabytes of later messages can look like the rest of that frame, and none of them is delivered. A frame that
-//! stays incomplete for too long therefore closes its connection, as silence does.
+//! A frame's length field is verified only by the checksum of the complete frame. With one flipped bit in the length,
+//! megabytes of later messages can look like the rest of that frame, and none of them is delivered. A connection is
+//! therefore closed if a frame stays incomplete for too long, just as it is closed if nothing arrives for too long.
 //!
-//! A protocol violation closes only the connection that it came on. It is counted by reason
-//! ([`LinkCounters::refusals`]), and a peer whose handshake fails is sent the reason.
+//! A protocol violation closes only the connection on which it occurred. Violations are counted by reason
+//! ([`LinkCounters::refusals`]). If a peer's handshake is rejected, the peer is sent the reason.
 //!
 //! # The order of a turn
 //! The shell first delivers all events: [`Links::received`] passes messages to the [`Sink`], which feeds liveness
@@ -124,7 +124,8 @@ pub struct PeerInfo {
     pub address: SocketAddr,
 }
 
-/// A change in a link's state. The shard may react by ticking the groups that have a member on that peer.
+/// A change in the state of the link to a peer. The shard may react by running the `tick` of each group that has a
+/// member on that peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The link is established.
@@ -141,7 +142,7 @@ pub enum LinkEvent {
 pub struct LinkStatus {
     /// When the current connection was established. None if the link is down.
     pub up_since: Option<Nanos>,
-    /// The peer's newest incarnation in any handshake.
+    /// The highest incarnation (restart count) that the peer has shown in any handshake.
     pub incarnation: u64,
     /// The number of connections established so far.
     pub established: u64,
@@ -151,9 +152,9 @@ pub struct LinkStatus {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The connection was accepted, and waits for the Hello.
+    /// This shard has accepted the connection, and waits for the peer's first handshake message, the Hello.
     Stranger,
-    /// The connection was dialed, and waits for the Welcome.
+    /// This shard has dialed the connection, and waits for the Welcome, the peer's response to its Hello.
     Greeting,
     Established,
     /// The connection is being closed. `told` is set once the event loop has been asked to close the socket.
@@ -173,7 +174,8 @@ struct Conn {
     inbox: Inbox,
     waiting: Waiting,
     outbox: Outbox,
-    /// Whether the connection is in [`Links::dirty`].
+    /// Whether the connection is in [`Links::dirty`], the list of connections to flush at the end of this turn of the
+    /// event loop.
     queued: bool,
     /// The length field of the connection's first frame. It is collected here so that an oversized handshake frame is
     /// rejected before its body arrives.
@@ -237,8 +239,9 @@ struct Link {
     withholds_position: bool,
     /// Whether dialing the peer is suspended, even if the link is wanted.
     is_deferred: bool,
-    /// The incarnation and sequence number of the peer's last message with a relay header. A later-arriving message of
-    /// the same incarnation without a higher sequence number has been overtaken, and is dropped.
+    /// The incarnation and sequence number in the relay header of the peer's last such message. Relayed messages travel
+    /// through shard 0, and so can arrive out of order. A message of the same incarnation without a higher sequence
+    /// number has been overtaken, and is dropped.
     relayed: (u64, u64),
 }
 
@@ -254,7 +257,7 @@ pub struct Links {
     /// The links' connections, indexed by `ConnId::slot`. The slots of the shard's other connections, such as its
     /// clients', are None.
     conns: Vec<Option<Box<Conn>>>,
-    /// Connections to flush at the end of the turn.
+    /// The connections to flush at the end of this turn of the event loop.
     dirty: Vec<ConnId>,
     events: Vec<LinkEvent>,
     strangers: usize,
@@ -265,9 +268,10 @@ pub struct Links {
     /// This shard's durable WAL position, which is sent to peers ahead of group messages. With None, no position is
     /// sent.
     standing: Option<Standing>,
-    /// The sequence number of the last message that this shard sent with a relay header.
+    /// The sequence number of the last message that this shard sent with a relay header (see the `relay` module).
+    /// Receivers use the numbers to drop messages that were overtaken.
     sequence: u64,
-    /// The number of group messages delivered in this turn.
+    /// The number of messages for Paxos groups that were delivered in this turn of the event loop.
     turn_messages: usize,
     /// The connections with received batches of group messages that wait for a later turn of the event loop.
     behind: VecDeque<ConnId>,
@@ -284,7 +288,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// The links of the shard `me`, without a peer yet.
+    /// Creates the links of the shard `me`. There are no peers at first.
     #[must_use]
     pub fn new(me: Identity, settings: LinkSettings) -> Links {
         Links {
@@ -313,7 +317,8 @@ impl Links {
         }
     }
 
-    /// Sets the active cluster version, and disconnects peers whose handshake did not offer it.
+    /// Raises the active cluster version to `version`, and disconnects the peers whose handshake offered only older
+    /// versions.
     pub fn set_version(&mut self, version: ClusterVersion, now: Nanos) {
         if version <= self.me.version {
             return;
@@ -334,7 +339,8 @@ impl Links {
         std::mem::take(&mut self.is_former)
     }
 
-    /// The newest version that the peer offered in its last Hello or Welcome.
+    /// The newest cluster version that the peer offered in its last handshake message (a Hello or a Welcome). None if
+    /// there has been no such message.
     #[must_use]
     pub fn shown(&self, peer: Peer) -> Option<ClusterVersion> {
         let link = &self.links[self.place(peer).ok()?];
@@ -347,7 +353,8 @@ impl Links {
         self.standing = Some(standing);
     }
 
-    /// Withholds this shard's WAL position from all peers, until [`Links::resume_position`].
+    /// Stops sending this shard's WAL position to any peer. [`Links::resume_position`] resumes it for one peer at a
+    /// time.
     pub fn withhold_position(&mut self) {
         self.links.iter_mut().for_each(|link| link.withholds_position = true);
     }
@@ -410,7 +417,8 @@ impl Links {
         (link.dialing, link.failures) = (Dialing::Waiting { until: None }, 0);
     }
 
-    /// Rejects the peer's handshakes from before this incarnation.
+    /// From now on, rejects any handshake in which `peer` shows an incarnation (restart count) lower than
+    /// `incarnation`.
     pub fn expect_incarnation(&mut self, peer: Peer, incarnation: u64) {
         if let Some(link) = self.link(peer) {
             link.seen = link.seen.max((incarnation, 0));
@@ -545,7 +553,7 @@ impl Links {
         &mut self.words
     }
 
-    /// Links that came up or went down, in order.
+    /// Removes and returns the pending changes of the links' states, in the order in which they occurred.
     pub fn take_events(&mut self) -> std::vec::Drain<'_, LinkEvent> {
         self.events.drain(..)
     }

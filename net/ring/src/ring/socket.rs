@@ -63,10 +63,10 @@ pub(super) struct Listener {
 #[derive(Debug)]
 pub(super) struct Connecting {
     token: u64,
-    /// The address to connect to. None for an open connection that is being adopted.
+    /// The address to connect to. None if the socket is already connected, and only has to be added to the ring.
     addr: Option<SockAddr>,
     fd: i32,
-    /// The socket, which is kept open until the ring has its own reference.
+    /// The socket, which is kept open until the io_uring file table holds its own reference to it.
     socket: Option<OwnedFd>,
 }
 
@@ -89,12 +89,13 @@ struct Conn {
     receive: Option<OpKey>,
     send: Option<OpKey>,
     want_receive: bool,
-    /// The number of cancellations and shutdowns in flight.
+    /// The number of this connection's cancel and shutdown operations that are in flight.
     auxiliary: u8,
     cancels_left: u8,
 }
 
-/// All connections; slots are reused last-in first-out, so that they stay dense.
+/// The table of all connections, indexed by slot. The slot that was freed last is reused first, so that the slots in
+/// use stay close together.
 #[derive(Debug)]
 pub(super) struct Conns {
     slots: Vec<Conn>,
@@ -143,7 +144,7 @@ impl Conns {
         ConnId { slot, generation: self.slots[slot as usize].generation }
     }
 
-    /// The connection, unless `id` is stale.
+    /// Returns the connection with this `id`. None if `id` is stale, which means that its connection has been released.
     fn current(&mut self, id: ConnId) -> Option<&mut Conn> {
         let conn = self.slots.get_mut(id.slot as usize)?;
         (conn.generation == id.generation && conn.state != State::Free).then_some(conn)
@@ -185,11 +186,12 @@ impl Shell {
         self.ops.remove(key);
         match -result {
             errno if errno <= 0 => self.arm_accept(queues, listener),
-            // The ring's file table, the system's files, or its memory are used up; closing
-            // connections will free some.
+            // The io_uring file table is full, or the system is out of file descriptors or memory. Accept again after a
+            // pause, because connections that close in the meantime free these resources.
             libc::ENFILE | libc::EMFILE | libc::ENOBUFS | libc::ENOMEM => {
                 add(&self.counters.accept_failures, 1);
-                // The kernel accepts first, and closes the connection if the ring's table has no slot for it.
+                // Count ENFILE as a refused connection. The kernel accepts a connection first, and then closes it if
+                // the io_uring file table has no slot for it.
                 add(&self.counters.refused, u64::from(-result == libc::ENFILE));
                 self.listeners[listener as usize].arm_at = Some(now + ACCEPT_PAUSE_NANOS);
             }
@@ -214,7 +216,7 @@ impl Shell {
         self.install(queues, token, Some(addr.into()), socket.into());
     }
 
-    /// Takes over an already open connection.
+    /// Adds an already connected socket to the ring, which manages the connection from then on.
     pub(super) fn adopt(&mut self, queues: &mut Queues<'_>, token: u64, descriptor: OwnedFd) {
         self.install(queues, token, None, descriptor);
     }
@@ -419,8 +421,8 @@ impl Shell {
     pub(super) fn start_send(&mut self, queues: &mut Queues<'_>, id: ConnId, buf: SendBuf) {
         let conn = self.conns.current(id);
         let Some(conn) = conn.filter(|conn| conn.state == State::Open && !buf.is_empty()) else {
-            // There is nothing to send, so return the buffer. Either the buffer is empty, or the connection is closed
-            // or closing, which the state machine learns through `closed`.
+            // Nothing can be sent, so hand the buffer back to the state machine. Either the buffer is empty, or the
+            // connection is closed or closing. The state machine learns of a close through its `closed` callback.
             self.returned_sends.push((id, buf));
             return;
         };
@@ -494,7 +496,8 @@ impl Shell {
         let armed = conn.receive.is_some();
         self.conns.draining.push_back((deadline, id));
         if !armed {
-            // Receiving was paused. The peer's bytes are now read and discarded, to reach its FIN.
+            // Receiving was paused, so resume it. The peer's remaining bytes must be read and discarded before its FIN
+            // can be seen.
             self.arm_receive(queues, id.slot);
         }
         self.advance_close(queues, id.slot);
@@ -515,7 +518,8 @@ impl Shell {
         self.advance_close(queues, slot);
     }
 
-    /// Advances a draining or closing connection once its operations have ended.
+    /// Takes the next step in closing a connection. A draining connection sends its FIN once its last send has
+    /// completed. A closing connection closes its socket once all its operations have ended.
     fn advance_close(&mut self, queues: &mut Queues<'_>, slot: u32) {
         let conn = &mut self.conns.slots[slot as usize];
         match conn.state {

@@ -17,8 +17,8 @@
 //! A server needs the address of only one node, from which it discovers all the others.
 //!
 //! # Completeness
-//! Only a *complete* server responds "no such table": one shard has reported all tables, and every shard has
-//! reported all partitions that it leads. Until then the response is "not yet".
+//! A server is *complete* once one shard has reported all tables to it, and every shard has reported all partitions
+//! that it leads. Only a complete server responds "no such table". An incomplete server responds "not yet" instead.
 //!
 //! **A shard that is silent for 3 s** does not keep a server from being complete. By then the shard's groups usually
 //! have no leader, or have new leaders that report them. The silent shard may still lead its groups if the lease is
@@ -28,7 +28,8 @@
 //! the groups that it leads.
 //!
 //! # Access keys
-//! Once a router has asked for the access keys of the DynamoDB API, the server polls them from the system group's leader.
+//! Once a router has asked for the access keys of the DynamoDB API, the MemDS server polls the system group's leader
+//! for those keys.
 //!
 //! # Limits
 //! Memory grows only with the number of partitions and tables. Clients that do not read their responses are paused,
@@ -140,21 +141,22 @@ impl RoleMachine for Memds {
 /// A server's state for each client.
 #[derive(Debug, Default)]
 struct Client {
-    /// Whether secret keys are denied, because the client's certificate is not a node's.
+    /// Whether the server withholds secret access keys from this client. It does so if the client's certificate is not
+    /// a node's certificate.
     denies_secrets: bool,
 }
 
 impl Kept for Client {}
 
-/// The data that all threads of a server share, and respond from.
+/// The data that all threads of a MemDS server share, and use to respond to requests.
 #[derive(Debug, Default)]
 struct Known {
     directory: Directory,
     /// The access keys. None until a router asks for them.
     keys: Option<AccessCache>,
     is_complete: bool,
-    /// The generation of the cluster guard (`SharedGuard`) under which this data was collected. The generation rises
-    /// when the guard switches to another cluster, and the data is then discarded.
+    /// The generation of the `SharedGuard` under which this data was collected. The guard decides which cluster this
+    /// server uses, and its generation rises when it switches to another cluster. The data is then discarded.
     generation: u64,
 }
 
@@ -194,7 +196,7 @@ pub struct Memds {
 }
 
 impl Memds {
-    /// Creates an empty server, which discovers the cluster from the shards at `given`.
+    /// Creates an empty server, which discovers the cluster by contacting the shards at the addresses in `given`.
     #[must_use]
     pub fn new(given: Vec<SocketAddr>, metrics: Arc<MemdsMetrics>, seed: u64, now: Nanos) -> Memds {
         Memds {
@@ -234,7 +236,8 @@ impl Memds {
         self.stop_by.get_or_insert(by);
     }
 
-    /// The state of each shard, updated a few times a second.
+    /// Returns a shared list with this server's view of each shard that it polls. The server updates the list a few
+    /// times a second.
     #[must_use]
     pub fn report(&self) -> Arc<Mutex<Vec<ShardReport>>> {
         Arc::clone(&self.report)
@@ -375,7 +378,7 @@ impl Memds {
             handled = self.handle_response(at, &frame);
             handled.is_ok()
         });
-        // The response may allow the next poll at once.
+        // Check the shards again at once, because the next poll may be due now that this response has arrived.
         self.check_at = self.now;
         if !self.sources.restore_inbox(at, inbox, received, handled, self.now) {
             self.metrics.answers_refused.add(1);
@@ -459,8 +462,8 @@ impl Memds {
         self.sources.step(now, fx, |source, list, out| {
             let leads_system = source.peer.is_some() && source.peer == system_leader;
             match (list, &known.keys) {
-                // Poll the system group's leader for the access keys, but only if its `trouble` is None. That means
-                // that the shard has shown that it belongs to this cluster.
+                // Poll the system group's leader for the access keys, but only if its `trouble` is None. A shard
+                // without `trouble` has shown that it belongs to this cluster.
                 (KEYS, Some(keys)) if leads_system && source.trouble.is_none() => {
                     AdminCommand::Keys(keys.poll()).append_to(out, KEYS as u64);
                 }
@@ -497,7 +500,7 @@ impl Memds {
                     "MemDS is no longer complete: a shard has not reported its partitions, or none responds"
                 ),
             }
-            // Readiness is read from the metrics, so update them now.
+            // The server's readiness is read from its metrics, so update the metrics now.
             self.report_at = now;
         }
         if now >= self.report_at {

@@ -24,8 +24,9 @@ use super::throttles::Keys;
 use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame, Header};
 
-/// The router's retry policy. The router does not retry a busy shard's rejection but passes it on, because only the
-/// client knows how long it can wait. The router searches for a group's leader until the request's deadline.
+/// The router's retry policy. If a busy shard rejects a request, the router does not retry but passes the rejection on
+/// to the client, because only the client knows how long it can wait. The router searches for a group's leader until
+/// the request's deadline.
 const POLICY: Policy = Policy {
     retries_max: 0,
     redirects_max: u32::MAX,
@@ -94,7 +95,8 @@ pub(super) struct Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
-    /// A reply with the default message version of `kind`, and an empty envelope.
+    /// Builds a reply of this `kind` with the kind's default message version, and with an empty envelope (the frame's
+    /// optional metadata).
     pub(super) fn plain(kind: Kind, payload: &'a [u8]) -> Reply<'a> {
         Reply { kind: kind as u16, version: version_of(kind), payload, envelope: &Envelope::EMPTY }
     }
@@ -154,7 +156,8 @@ pub(super) fn is_stop_notice(frame: &Frame<'_>) -> bool {
 }
 
 impl Router {
-    /// Sends the request for the first time, by its route.
+    /// Sends the request in `slot` to a shard for the first time, unless it is throttled. The request's route must be
+    /// known.
     pub(super) fn start(&mut self, slot: u32) {
         if !self.admit(slot) {
             return;
@@ -169,7 +172,8 @@ impl Router {
         self.carry_out(slot, step);
     }
 
-    /// Refuses the request if it is throttled. Returns whether it may be sent.
+    /// Completes the request with an error if the router throttles it. Returns true if the request is not throttled,
+    /// and may be sent.
     #[inline]
     pub(super) fn admit(&mut self, slot: u32) -> bool {
         let Err(refusal) = self.throttle(slot) else { return true };
@@ -218,7 +222,8 @@ impl Router {
         request.attempt = Some(Attempt::new(kind, POLICY, request.deadline, turn));
     }
 
-    /// Asks the retry state machine for the request's next step, with the request's current route.
+    /// Returns the request's next step, as its retry state machine decides it. `ask` makes the call, and gets the state
+    /// machine and the group members in the request's current route.
     fn decide(
         &mut self,
         slot: u32,
@@ -369,10 +374,11 @@ impl Router {
         self.failed(slot, ended.at, event);
     }
 
-    /// Handles the timeout of the request's current stage.
+    /// Handles the timeout of whatever the request currently waits for, such as a route lookup or a shard's response.
     pub(super) fn late(&mut self, slot: u32) {
         match self.requests.at(slot).stage {
-            // The request may still be in the send buffer. It can be sent from there later, so it counts as sent.
+            // Even if the request is still in the send buffer, it may reach the shard later. It therefore counts as
+            // sent.
             Stage::Sent { at, .. } => self.failed(slot, at, Event::Late { sent: true }),
             Stage::Pause | Stage::Validation => self.give_up(slot, &Reason::Timeout),
             Stage::Presence => self.present(slot),
@@ -527,7 +533,8 @@ impl Router {
         (self.now.since(caller.asked_at) < HELD_NANOS_MAX).then_some(nanos)
     }
 
-    /// Sends a batch, split by group if necessary, once all its routes are known.
+    /// Sends a batch request once the routes of all its keys are known, and does nothing before then. If the keys
+    /// belong to several groups, the batch is split into one request for each group.
     pub(super) fn divide(&mut self, slot: u32) {
         let request = self.requests.at(slot);
         let Some(batch) = &mut request.batch else { return };

@@ -29,7 +29,8 @@ use crate::metrics::table_of;
 
 /// The deadline of an item request. Clients normally time out sooner.
 const REQUEST_NANOS: u64 = 10 * Nanos::PER_SECOND;
-/// The deadline of a table request, which is slow for a table with many partitions.
+/// The deadline of a request that manages a table. It is long because such a request is slow for a table with many
+/// partitions.
 const TABLE_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The longest time for which the router delays its response about a new table until the MemDS servers have the table's
 /// routes.
@@ -163,7 +164,8 @@ impl Router {
             Err(refusal) => return self.refuse(slot, &refusal),
         };
         let (table, ticket) = (subject.table, request.ticket);
-        // Tests written for DynamoDB Local expect to read their writes, so in `dev` HTTP reads go to the leader.
+        // In `forebay dev`, reads of the DynamoDB API always go to the leader, because tests written for DynamoDB Local
+        // expect to read their own writes.
         let is_dev = caller.origin == Origin::Http && self.staleness_max_millis.is_none();
         let needs_leader = subject.needs_leader || is_dev;
         (request.table, request.needs_leader) = (table, needs_leader);
@@ -281,9 +283,10 @@ impl Router {
     fn completeness(&mut self, at: u32, is_complete: bool) {
         let has_been_ready = &self.context.metrics.has_been_ready;
         if is_complete && !self.complete.contains(&true) && has_been_ready.get() > 0 {
-            // A MemDS server is complete again after a period in which none was, so drop the cached routes and names.
-            // The cluster may have been restored from backups during that period. Its ballots and epochs would then
-            // look older than the cached ones, and its routes would be ignored.
+            // A MemDS server is *complete* (knows all tables and partitions) again, after a period in which no server
+            // was. Drop the cached routes and table names, because the cluster may have been restored from backups
+            // during that period. The restored cluster's routes would have lower ballots and epochs than the cached
+            // routes, and would be ignored.
             self.routes.forget_ranges();
             self.names = Names::default();
         }
@@ -373,8 +376,8 @@ impl Router {
         self.count_answer(asked, answer);
     }
 
-    /// Counts a MemDS server's response that did not let the waiting request proceed. Once all queried servers have
-    /// responded, `settle` decides the request's fate.
+    /// Counts a MemDS server's response that has not given the waiting request a route to proceed with. Once all
+    /// queried servers have responded, `settle` decides whether the request completes, keeps waiting or fails.
     fn count_answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {
         let Some(search) = self.requests.search(asked) else { return };
         search.has_table |= matches!(asked.what, What::Key(_)) && is_live_table(answer.table);
@@ -485,7 +488,8 @@ impl Router {
         self.look_for_presence(slot);
     }
 
-    /// Looks up every partition of a new table.
+    /// Asks MemDS for the route of every partition of a new table, to find out whether the MemDS servers know the table
+    /// yet.
     fn look_for_presence(&mut self, slot: u32) {
         let request = self.requests.at(slot);
         request.search = Search::default();
@@ -516,7 +520,7 @@ impl Router {
     }
 }
 
-/// Whether the bytes are the record of a table that is not being deleted.
+/// Whether `bytes` is a valid encoded `TableRecord`, and its table is not being deleted.
 fn is_live_table(bytes: &[u8]) -> bool {
     let table = ItemRef::validate(bytes).ok().and_then(|item| TableRecord::from_item(item).ok());
     table.is_some_and(|table| table.status != TableStatus::Deleting)

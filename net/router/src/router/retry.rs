@@ -19,13 +19,14 @@ use crate::machine::SendBuf;
 /// How long the router sends writes without ids after a shard has rejected an id. A shard rejects ids while the
 /// cluster's upgrade to a version that supports them is unfinished.
 const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
-/// How long after the end of [`UNSTAMPED_NANOS`] the router still assumes that the cluster probably does not support
-/// write ids, because its upgrade is unfinished.
+/// How long after the end of [`UNSTAMPED_NANOS`] the router still considers it likely that the cluster's upgrade is
+/// unfinished, and that the cluster therefore does not support write ids.
 const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The pause between the loss of a write's response and the first lookup, which asks the leader whether it has executed
 /// the write.
 const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
-/// The size from which a Put is cut down to its key for a lookup. A smaller Put is sent unchanged.
+/// The size from which a Put is reduced to its key when it is sent only to ask whether it was already executed. A
+/// smaller Put is sent unchanged.
 const SHORTENED_BYTES_MIN: usize = 256;
 
 /// Returns a smaller payload for a large Put that is sent only as a lookup, to ask whether the write was already
@@ -52,7 +53,8 @@ pub(super) fn short_lookup(request: &Request, stamp: Stamp, routes: &Routes) -> 
 }
 
 impl Router {
-    /// Like [`Router::submit`], for a request of the DynamoDB API.
+    /// Like [`Router::submit`], for a request of the DynamoDB API. A write of an item also gets an id, where possible,
+    /// so that it can be retried safely.
     #[inline]
     pub(super) fn submit_for_call(
         &mut self,
@@ -82,9 +84,9 @@ impl Router {
     /// Decides whether the router may ask the leader about a write that an SDK has retried. Such a lookup bypasses the
     /// throttling that would reject a first attempt, so the number of these lookups is limited.
     ///
-    /// The limit is on the lookups in flight and not on their rate. If a lookup is rejected, the write's outcome is
-    /// unknown, and the client gets status 500. With a rate limit behind a load balancer, status 500 would be the usual
-    /// response of a table that merely exceeds its capacity.
+    /// The limit is on the number of lookups in flight, and not on their rate. If a lookup is rejected, the write's
+    /// outcome is unknown, and the client gets status 500. Behind a load balancer, a limit on the rate would reject so
+    /// many lookups that status 500 would be the usual response of a table that merely exceeds its capacity.
     pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
         let request = self.requests.at(slot);
         let is_throttled = is_crowded || self.throttles.is_throttling(request.table);
@@ -163,9 +165,9 @@ impl Router {
         // The cluster certainly lacks write ids if a shard rejected an id just before this request arrived, or since
         // then.
         let is_certain = caller.asked_at < self.unstamped_until;
-        // After an older rejection of an id, the upgrade may have finished meanwhile. That weaker evidence suffices to
-        // respond to a single write with status 503, because the SDK then retries with the same id. It does not suffice
-        // to report a batch's items as unprocessed.
+        // If the last rejection of a write id is older, the upgrade may have finished meanwhile, so the lack of ids is
+        // only likely. That suffices to respond to a single write with status 503, because the SDK then retries with
+        // the same id. It does not suffice to report a batch's items as unprocessed.
         let is_likely = self.awaits_upgrade
             && caller.asked_at < self.unstamped_until + UPGRADE_NEWS_NANOS
             && code == ErrorCode::NotLeader
@@ -173,7 +175,7 @@ impl Router {
         (is_certain || is_likely) && !write.is_some_and(|it| it.is_lost())
     }
 
-    /// Completes a write with an unknown outcome.
+    /// Completes a write with the error that tells the client that the write's outcome is unknown.
     pub(super) fn refuse_undecided(&mut self, slot: u32) {
         self.requests.at(slot).write = None;
         self.refuse(slot, &self.undecided());

@@ -20,7 +20,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The address of the system group's leader, according to the description of the node at `node`.
+/// Returns the address of the system group's leader according to `known`, the description that the node at `node` has
+/// given.
 pub fn system_leader(
     node: SocketAddr,
     known: &NodeDescription,
@@ -88,7 +89,8 @@ impl Cluster {
         self.with_leader(|leader| Connection::open(leader)?.ask_archive(command.clone()))
     }
 
-    /// The leader's address, from the first node that knows it.
+    /// Asks the nodes in turn for the address of the system group's leader, and returns the first address that one of
+    /// them knows.
     pub fn leader(&self) -> Result<SocketAddr, Failure> {
         let mut failure = None;
         for node in &self.nodes {
@@ -102,7 +104,8 @@ impl Cluster {
         Err(failure.expect("a cluster has nodes"))
     }
 
-    /// Sends a command to the system group's leader, and retries temporary failures.
+    /// Sends a command to the system group's leader, and retries after temporary failures. Returns the leader's address
+    /// and its response.
     pub fn ask(&self, command: &AdminCommand) -> Result<(SocketAddr, AdminAnswer), Failure> {
         self.with_leader(|leader| Ok((leader, try_ask(leader, command)?)))
     }
@@ -115,7 +118,8 @@ impl Cluster {
         }
     }
 
-    /// Calls `work` with the leader's address, and again after a temporary failure.
+    /// Calls `work` with the address of the system group's leader. After a temporary failure, finds the leader again
+    /// and repeats the call.
     pub fn with_leader<T>(
         &self,
         work: impl Fn(SocketAddr) -> Result<T, Rejection>,

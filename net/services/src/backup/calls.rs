@@ -19,12 +19,13 @@ use crate::archiver::begin_backup;
 
 /// The most backups in one reply. The admin protocol limits a reply's size.
 const LISTED_MAX: usize = 101;
-/// How long a call checks for missing objects.
+/// The longest time that an API call spends checking whether the objects of backups are missing from the archive.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECKS_MAX: usize = 16;
 
 impl Catalog {
-    /// Carries out a call, or begins the backup or restore that it asks for.
+    /// Executes one backup or restore call of the API. If the call asks for a new backup or restore, that work is only
+    /// begun.
     pub async fn serve(&self, call: BackupCall) -> Result<BackupReply> {
         let BackupCall { table, action, table_id } = call;
         let check_table = |found: &ArchivedTable| match table_id.is_none_or(|it| it == found.key.id)

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::{Result, SystemClient, of_archive, of_job};
 
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a call waits for the deletion of a backup's chunks.
+/// How long a call that deletes a backup waits until the backup's chunks (its data objects in the archive) are deleted.
 const DELETE_WAIT: Duration = Duration::from_secs(3);
-/// The most restorable windows that an error message lists. It lists the newest ones.
+/// The most restorable periods of a table that an error message lists. The message lists the newest periods.
 const WINDOWS_SHOWN: usize = 5;
 
 /// The source of a restore: one table in the archive, at one time or in one backup. The restore's job stores it.
@@ -34,7 +34,8 @@ pub struct Source {
 }
 
 impl Source {
-    /// The table's last archived definition, or the backup's.
+    /// Returns the definition of the source's table. For a backup, that is the definition stored with the backup.
+    /// Otherwise it is the table's last archived definition.
     pub async fn table(&self, archive: &Archive) -> Result<ArchivedTable> {
         let table = match &self.backup {
             Some(id) => archive.backup(Some(self.key.cluster), id).await.map(|backup| backup.table),
@@ -50,7 +51,7 @@ impl Source {
         if is_same { Ok(Some(backup)) } else { Err(Error::IncompleteBackup(backup.id)) }
     }
 
-    /// The archive objects from which the items are rebuilt.
+    /// Returns the list of archive objects from which the source's items are rebuilt.
     pub async fn recipe(&self, archive: &Archive) -> std::result::Result<Recipe, Error> {
         match self.find_backup(archive).await? {
             Some(backup) => backup.recipe(archive).await,
@@ -98,7 +99,7 @@ pub fn time(micros: u64) -> String {
     }
 }
 
-/// A source with its table's definition.
+/// The result of a search for what to restore: the restore's source, and the definition of the source's table.
 #[derive(Clone, Debug)]
 pub struct Found {
     /// The table, and the time or backup, to restore.
@@ -109,7 +110,7 @@ pub struct Found {
     pub estimated_bytes: u64,
 }
 
-/// The tables and backups of an archive.
+/// Looks up tables and backups in an archive.
 pub struct Catalog {
     /// The archive to search.
     pub archive: Archive,
@@ -125,13 +126,15 @@ impl Catalog {
         self.only.or(self.own.as_ref().map(|(_, id)| *id))
     }
 
-    /// The table that currently has this name in the owning cluster.
+    /// Returns the table that currently has this name in the cluster that owns the archive. None if there is no such
+    /// table, or if this catalog has no client of that cluster.
     pub async fn live(&self, name: &str) -> Result<Option<ArchivedTable>> {
         let Some((cluster, id)) = &self.own else { return Ok(None) };
         Ok(cluster.definition(name).await?.map(|definition| ArchivedTable::new(*id, definition)))
     }
 
-    /// Like [`Catalog::find`], in one cluster's folder or in all.
+    /// Like [`Catalog::find`], but searches only the archive folder of the cluster `folder`. With None, it searches the
+    /// folders of all clusters.
     pub(super) async fn find_in(
         &self,
         folder: Option<ClusterId>,
@@ -146,9 +149,10 @@ impl Catalog {
         };
         let table = self.table(folder, name, id, time_micros).await?;
         if let Some(time_micros) = time_micros {
-            // Reject a time that the table's timestamps have skipped because a wrong clock put them into the future.
-            // While the timestamps are ahead of the clock, their last second may hold days of writes. So for a
-            // requested time in the future, the current time is checked too.
+            // Reject a time in a *skipped period*: a period that the table's timestamps have jumped over, because a
+            // wrong clock put them into the future. If the requested time is in the future, check the current time too.
+            // A current time in a skipped period means that the timestamps are still ahead of the clock. The last
+            // second of timestamps may then hold days of writes.
             for micros in [time_micros, time_micros.min(self.archive.runtime().now_micros())] {
                 let folder = self.archive.table_folder(table.key);
                 folder.check_time_of_day(micros).await.map_err(of_archive)?;

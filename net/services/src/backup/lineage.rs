@@ -21,7 +21,8 @@ impl Catalog {
         Ok(self.state().await?.archive.map_or(Vec::new(), |archive| archive.ancestors))
     }
 
-    /// Finds the source of a restore. `id` selects one of several tables of this name.
+    /// Finds the source for a restore of the table `name` to `point`. If several archived tables have this name, `id`
+    /// selects one by its table id.
     pub async fn find(&self, name: &str, id: Option<u64>, point: &RestorePoint) -> Result<Found> {
         let wanted_micros = match point {
             _ if self.only.is_some() => return self.find_in(self.only, name, id, point).await,

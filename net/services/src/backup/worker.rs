@@ -1,5 +1,5 @@
-//! Serves backup calls, and runs the backups that they begin, on the node that leads the system group.
-//! An incomplete backup is stored in the archive, so the next leader's node completes it.
+//! Serves the API's backup calls, and runs the backups that those calls begin, on the node that leads the system group.
+//! An incomplete backup is recorded in the archive, so after a change of leader the new leader's node completes it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +55,7 @@ struct Worker {
     /// The ids of the backups that cannot complete. The set is only in memory, so the system group's next leader checks
     /// these backups again, in case the archive was repaired.
     failed: RefCell<BTreeSet<String>>,
-    /// Why the last search for unfinished backups has failed.
+    /// The error of the last search for unfinished backups. None if that search succeeded.
     search_error: RefCell<Option<String>>,
     transfers: Runner,
 }
@@ -106,7 +106,8 @@ pub async fn serve_calls(
     tokio::join!(serve, worker.search(), backups, worker.transfers.run(), publish);
 }
 
-/// The problems to report. A backup that is being retried is left out, because its job shows its error.
+/// Returns the problems to report to operators: a failed search for unfinished backups, and the backups that have
+/// failed permanently. A backup that is being retried is left out, because its scheduler job shows its error.
 fn problems(
     errors: &BTreeMap<String, String>,
     failed: &BTreeSet<String>,
@@ -195,7 +196,7 @@ impl Worker {
         self.seen.borrow_mut().retain(|id| !ended.contains(id));
         let manifests = catalog.manifests(&ancestors, unfinished);
         let holds = shards.holds().await.map_err(of_archive)?;
-        // An unreadable manifest delays only its own backup.
+        // Skip the manifests that cannot be read, so that one unreadable manifest does not delay the other backups.
         for backup in manifests.collect::<Vec<_>>().await.into_iter().flatten() {
             let (id, folder) = (backup.id.clone(), backup.table.key.cluster);
             if backup.time_micros().is_none() && holds.iter().all(|it| it.id != id) {
@@ -205,7 +206,8 @@ impl Worker {
                     self.seen.borrow_mut().insert(id);
                     continue;
                 }
-                // A backup begun by an earlier release has no hold yet that protects its table from deletion.
+                // Place the *hold* that protects the backup's table from deletion. A backup that an earlier release has
+                // begun has no hold yet.
                 let holder = Holder::Backup(backup.name.clone());
                 shards.hold(backup.table.key.id, holder, &id).await.map_err(of_archive)?;
             }

@@ -1,7 +1,9 @@
 //! Delivers the change logs of the partitions that this node leads to their indexes and streams.
 //!
-//! Each consumer of each table has a *lane*, which exists only while it has work, and waits for no other lane. A lane
-//! works in rounds, so that rows from many partitions share one request to each partition of the derived table:
+//! A *consumer* is a reader of a table's change log, such as an index or the stream. Each consumer of each table has a
+//! *lane*, a task that delivers its records. A lane exists only while it has work, and waits for no other lane. A lane
+//! works in rounds, so that rows from many partitions share one request to each partition of the *derived table*, the
+//! internal table that stores the index or the stream:
 //!
 //! ```text
 //!   wake ─► queue ─► Read, one for each shard ─► rows ─► Apply, one for each target ─┐
@@ -30,25 +32,27 @@ use crate::runtime::led::{Inbox, Led};
 use crate::runtime::{CallError, ClusterError};
 use crate::streams;
 
-/// The most partitions in one round.
+/// The most partitions whose records one round of delivery reads.
 const SOURCES_MAX: usize = 1_024;
-/// How long a round *lingers* (delays the next round, so that more records accumulate). The time applies once for each
-/// partition that had records in the round, except the first. A round does not linger if any partition has a backlog.
-/// Without lingering, writes that are spread over many partitions would be sent one per request.
+/// How long a round of delivery *lingers* (delays the next round, so that more records accumulate). The delay is this
+/// time multiplied by the number of partitions that had records in the round, minus one. A round does not linger if any
+/// partition has a backlog. Without lingering, writes that are spread over many partitions would be sent one per
+/// request.
 const LINGER: Duration = Duration::from_millis(3);
 const LINGER_MAX: Duration = Duration::from_millis(300);
 /// Two rates, in records per second. Below the first rate, a lane starts its next round without delay. From the second
 /// rate on, it applies the full delay (see `LINGER`). The few writes of a single user's action are thus delivered at
 /// once.
 const LINGER_RATES: (f64, f64) = (16.0, 64.0);
-/// How long a lane's rate is remembered without new records.
+/// How long a lane's measured rate of records is remembered after its last record.
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
 /// How long a lane waits for a round's rows to be stored in a stream table or a local index. After this time, the lane
 /// starts its next round concurrently, so that one slow partition does not hold up the others.
 const PATIENCE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 
-/// Identifies a lane: a base table's id, and a consumer.
+/// Identifies a lane, the task that delivers one table's records to one consumer. The fields are the base table's id
+/// and the consumer.
 type LaneKey = (u64, Consumer);
 
 /// The delivery state of one partition's change log for one consumer.
@@ -59,7 +63,8 @@ struct Source {
     /// The position and the timestamp of the last record that was delivered. The next read sends them to the partition
     /// as an acknowledgement. None if nothing has been delivered yet.
     delivered: Option<(u64, u64)>,
-    /// See [`LogRead::was_impeded`].
+    /// Whether the last delivery was the pump's first, or its target throttled it or had no leader. See
+    /// [`LogRead::was_impeded`].
     was_impeded: bool,
     /// The number of consecutive failures.
     failures: u32,
@@ -74,7 +79,8 @@ impl Source {
     }
 }
 
-/// Validated change records from one partition. `partition` has a configuration that is at least as new as the records.
+/// Validated change records from one partition. The configuration in `partition` (its indexes and stream) is at least
+/// as new as the records.
 struct Batch {
     source: Source,
     partition: Rc<Partition>,
@@ -86,7 +92,8 @@ impl Batch {
         self.records.iter().map(|bytes| Record::trusted(bytes))
     }
 
-    /// The derived tables that get the batch's rows.
+    /// Returns the ids of the internal tables that get the batch's rows: the tables that store the consumer's indexes
+    /// or its stream.
     fn targets(&self) -> impl Iterator<Item = u64> {
         let consumer = self.source.lane.1;
         self.partition.base().into_iter().flat_map(move |base| {
@@ -104,7 +111,8 @@ impl Batch {
 
 enum Task {
     Lane(LaneKey),
-    /// Stores the batches' rows, and then notifies the inbox.
+    /// Writes the batches' rows to the tables of their indexes or stream, and then notifies the `Inbox`, on which the
+    /// lane may be waiting.
     Store(Vec<Batch>, Rc<Inbox>),
     Retry(Source),
 }
@@ -123,7 +131,8 @@ pub(super) struct Deliveries<'a> {
     client: &'a Client,
     led: &'a Led,
     tally: &'a RefCell<Tally>,
-    /// See [`PumpOptions::index_linger`](super::pump::PumpOptions::index_linger).
+    /// The minimum time between two deliveries to a global index under load. See
+    /// [`PumpOptions::index_linger`](super::pump::PumpOptions::index_linger).
     index_linger: Duration,
     /// The partitions and consumers whose delivery is queued or in flight, by group id and consumer. The value is true
     /// if `wake` was called for the entry since its last read began, so that new records may be waiting.
@@ -147,7 +156,7 @@ impl<'a> Deliveries<'a> {
         Deliveries { client, led, tally, index_linger, active, lanes, rates, spawned, signal }
     }
 
-    /// Schedules a read, because the partition may have new records for this consumer.
+    /// Schedules a read of the partition's change log, which may have new records for this consumer.
     pub(super) fn wake(&self, partition: &Partition, consumer: Consumer) {
         let (lane, group) = ((partition.table, consumer), partition.group);
         if self.active.borrow_mut().insert((group, consumer), true).is_none() {
@@ -207,7 +216,8 @@ impl<'a> Deliveries<'a> {
         }
     }
 
-    /// Takes the sources for the lane's next round. Ends the lane if it has none.
+    /// Removes up to `SOURCES_MAX` sources (partitions with records to deliver) from the lane's queue, for its next
+    /// round. If the queue is empty, removes the lane and returns None.
     fn next_sources(&self, lane: LaneKey) -> Option<Vec<Source>> {
         let mut lanes = self.lanes.borrow_mut();
         let mut queue = lanes.remove(&lane).filter(|it| !it.is_empty())?;
@@ -275,8 +285,9 @@ impl<'a> Deliveries<'a> {
         ((*rate - low) / (high - low)).clamp(0.0, 1.0)
     }
 
-    /// Reads the sources' records from one shard. Returns the batches, and whether more could be read right away.
-    /// Sources without a batch are requeued, deactivated or retried.
+    /// Reads the change records of these sources, whose partitions are all led by `shard`. Returns the batches of
+    /// records, and true if more records could be read right away. A source that yields no batch is deactivated if it
+    /// has no records, queued again if it has unread ones, and retried later if its read failed.
     async fn read(
         &self,
         shard: SocketAddr,
@@ -382,7 +393,8 @@ impl<'a> Deliveries<'a> {
             errors.insert(source.id(), error.clone());
         }
         // After a failure, the source's rows are sent in separate requests. The exception is a `Stale` error from a
-        // global index, which may only be throttled. Separate requests would add to the load of that index.
+        // global index, because that error may only mean that the index is throttled. Separate requests would then add
+        // to the load of the index.
         source.is_suspect =
             *error != ClusterError::Stale || !matches!(source.lane.1, Consumer::Index(_));
         source.failures = source.failures.saturating_add(1);
@@ -415,11 +427,14 @@ impl<'a> Deliveries<'a> {
         indexes.into_iter().chain(streams).collect()
     }
 
-    /// Fails for the first batch of a split's child until the parent's records up to the split have been delivered.
+    /// Checks that a batch may be delivered now. The first batch of a partition that a split has created must wait
+    /// until the parent partition's records up to the split have been delivered. Until then, this returns
+    /// `ClusterError::Stale`.
     async fn check_parent(&self, batch @ Batch { source, partition, .. }: &Batch) -> Result<()> {
         let Some((parent, position)) = batch.parent() else { return Ok(()) };
-        // Accept only a report of the parent whose key range already ends before the child's. A deposed leader that
-        // does not know of the split does not know the parent's undelivered records either.
+        // Accept a report about the parent only if the parent's key range in it ends at or before the child's first
+        // key, which shows that the reporter knows of the split. A deposed leader that does not know of the split does
+        // not know the parent's undelivered records either.
         let is_parent = |it: &Partition| {
             it.group == parent && it.end.as_ref().is_some_and(|end| *end <= partition.first)
         };

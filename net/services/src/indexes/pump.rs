@@ -1,4 +1,5 @@
-//! The pump: runs the deliveries and background jobs of the partitions that its node leads.
+//! The *pump*: the service that delivers the changes of the partitions that its node leads to indexes, streams and
+//! other regions. It also runs those partitions' background jobs.
 //!
 //! ```text
 //!   Follow, one for each shard ─┬─► new records ─► deliveries to indexes and streams, and to other regions
@@ -43,12 +44,13 @@ const FORGET_PAUSE: Duration = Duration::from_secs(10);
 /// The timing and memory settings of a [`Pump`].
 #[derive(Clone, Copy, Debug)]
 pub struct PumpOptions {
-    /// The minimum pause between two TTL sweeps of a partition.
+    /// The minimum pause between two TTL sweeps of a partition. A sweep is a pass that deletes the expired items.
     pub ttl_pause: Duration,
     /// The minimum time between two deliveries to a global index under load. The rows that accumulate in this time
     /// share requests and WAL writes.
     pub index_linger: Duration,
-    /// The memory in which one shard's backfills sort their rows.
+    /// The bytes of memory in which one shard's backfills sort their rows. A backfill builds a new index from a
+    /// partition's existing items.
     pub backfill_bytes: u64,
     /// The maximum size of the temporary file in which a backfill sorts one batch (a *run*) of index rows. If the
     /// partition's leader changes, the new leader repeats the unfinished run. With 0, backfills sort only in memory,
@@ -94,7 +96,8 @@ pub struct TableStats {
     pub peers: BTreeMap<String, PeerStats>,
 }
 
-/// The service that runs deliveries and jobs for the partitions of a few shards.
+/// The service that delivers changes to indexes, streams and other regions, and runs background jobs, for the
+/// partitions that a few shards lead.
 pub struct Pump {
     client: Client,
     options: PumpOptions,
@@ -106,7 +109,8 @@ pub struct Pump {
     /// Notified when there may be new tasks for replication to other regions.
     to_ship: Inbox,
     shipping_failed_at: Cell<Option<Duration>>,
-    /// The last statistics, and the partitions that have changed since.
+    /// The tables' statistics as last computed, and an inbox with the ids of the partitions that have changed since
+    /// then.
     stats: (RefCell<Vec<TableStats>>, Rc<Inbox>),
 }
 
@@ -277,7 +281,8 @@ impl Pump {
         task
     }
 
-    /// Forgets the routes and counters of the tables that no longer have a partition led here.
+    /// Keeps removing the cached routes and the counters of the tables of which this node no longer leads any
+    /// partition. Never returns.
     async fn forget(&self) {
         let inbox = self.led.subscribe();
         loop {

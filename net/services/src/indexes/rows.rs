@@ -10,7 +10,8 @@ use forebay_core::table::Index;
 
 use crate::runtime::client::Rows;
 
-/// The key and the payload of an item's row; None if the item is absent, or not in the index.
+/// Computes the key and the payload of the row that represents `item` in `index`. `key` is the item's key in the base
+/// table. Returns None if the item is absent, or does not belong in the index.
 pub(crate) fn index_row<'a>(
     config: &BaseConfig,
     index: &Index,
@@ -21,7 +22,7 @@ pub(crate) fn index_row<'a>(
     Some((index.row_key(&config.hash_seed, key, item).ok()?, index.payload(&config.schema, item)))
 }
 
-/// The index rows of items that were read at `version`.
+/// Computes the rows of `index` for base table items that were read at `version`. Each row gets that version.
 pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version: u64) -> Rows {
     let rows = items.iter().filter_map(|(key, item)| index_row(config, index, key, Some(item)));
     rows.map(|(key, payload)| (key, Row { version, payload: &payload }.to_bytes())).collect()

@@ -32,7 +32,7 @@ use crate::runtime::{CallError, ClusterError, Reply, Request};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for another region, whose link may be slow and have many batches queued.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause after a partition has moved, split or throttled.
+/// How long to pause before a retry, after a partition has moved, has split, or has throttled a request.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The most rows in one request.
 const ROWS_MAX: usize = 512;
@@ -44,14 +44,14 @@ const ATTEMPTS_MAX: u32 = 8;
 
 pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
 
-/// Encoded keys and values.
+/// A list of rows, each as its encoded key and its value.
 pub(crate) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The cached partitions, by table id and first key. A split leaves the parent's first key unchanged, so the parent's
 /// new route replaces its old one.
 type Routes = BTreeMap<(u64, Vec<u8>), Rc<Partition>>;
 
-/// A row that was read. An absent one has an empty value.
+/// A row that was read from a partition. If the row does not exist, `value` is empty.
 pub(crate) struct Fetched {
     pub(crate) value: Vec<u8>,
     /// See [`ChangeReply::version`].
@@ -69,12 +69,12 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// A walk over the keys after this one.
+    /// Starts a table scan at the first key after `key`.
     pub(crate) fn after(key: &[u8]) -> Walk {
         Walk { at: key.to_vec(), after: key.to_vec() }
     }
 
-    /// A walk over this key and those after it.
+    /// Starts a table scan that includes `key`, and continues with the keys after it.
     pub(crate) fn starting_at(key: &[u8]) -> Walk {
         let after = match key.split_last() {
             Some((last @ 1.., rest)) => [rest, &[last - 1], &[u8::MAX; 8]].concat(),
@@ -84,7 +84,7 @@ impl Walk {
         Walk { at: key.to_vec(), after }
     }
 
-    /// The first key that the walk has not read.
+    /// The first key that the scan has not read yet.
     pub(crate) fn first_unread(&self) -> Vec<u8> {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
     }
@@ -115,7 +115,8 @@ pub(crate) struct Client {
     pub(crate) runtime: Rc<dyn Runtime>,
     pub(crate) scheduler: Scheduler,
     routes: RefCell<Routes>,
-    /// The cached leaders of the groups that are addressed by id.
+    /// The cached address of each group's leader, for requests that name a group by its id instead of by a table and a
+    /// key.
     pub(super) leaders: RefCell<BTreeMap<GroupId, SocketAddr>>,
     /// The index of the shard that is asked first in the next search for a group's leader, when `leaders` does not have
     /// it.
@@ -144,7 +145,7 @@ impl Client {
         }
     }
 
-    /// The same client with another timeout for each response.
+    /// Returns this client, changed to wait up to `timeout` for each response.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
     }
@@ -154,7 +155,7 @@ impl Client {
         self.scheduler.job(&self.runtime, spec)
     }
 
-    /// A client of another region.
+    /// Creates a client for the cluster of another region, which is reached through the transport `region`.
     pub(crate) fn remote(&self, region: Rc<dyn Transport>) -> Client {
         Client::new(region, Rc::clone(&self.runtime)).with_timeout(REMOTE_TIMEOUT)
     }
@@ -170,7 +171,8 @@ impl Client {
         }
     }
 
-    /// Reads a page of a shard's journal, its list of changes. `request` has the cursor from which to read.
+    /// Reads a page of a shard's *journal*, which lists what has recently changed on that shard. `request` has the
+    /// cursor from which to read.
     pub(crate) async fn read_journal(
         &self,
         shard: SocketAddr,
@@ -241,7 +243,8 @@ impl Client {
         partition
     }
 
-    /// Forgets a route that has failed, unless a newer one has replaced it.
+    /// Removes `partition` from the route cache, after a request along that route has failed. Does nothing if a newer
+    /// route has already replaced it in the cache.
     pub(crate) fn forget(&self, partition: &Rc<Partition>) {
         if self
             .known(partition.table, &partition.first)
@@ -313,7 +316,8 @@ impl Client {
         }
     }
 
-    /// Sends a request along a route, and updates or forgets the route.
+    /// Sends one request to a partition's leader, starting at the cached address in `route`. Depending on the result,
+    /// updates the cached route or removes it.
     async fn follow(
         &self,
         route: &Rc<Partition>,
@@ -351,7 +355,7 @@ impl Client {
         Ok((reply, partition, next))
     }
 
-    /// Stores rows in a derived table, each only after those before it.
+    /// Stores rows in a derived table in the given order: no row is stored before the rows that precede it in `rows`.
     pub(crate) async fn apply_in_order(
         &self,
         table: u64,
@@ -360,8 +364,8 @@ impl Client {
         self.store_in_order(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
 
-    /// Stores several sequences of rows, each in order. Sequences that begin in the same partition share their
-    /// requests.
+    /// Stores several sequences of rows in a derived table, and keeps the order within each sequence. Sequences whose
+    /// first rows belong to the same partition are concatenated, so that they need fewer requests.
     pub(crate) async fn apply_sequences(&self, table: u64, sequences: Vec<Rows>) -> Result<()> {
         let mut by_group = BTreeMap::<u64, Rows>::new();
         for rows in sequences {
@@ -404,7 +408,7 @@ impl Client {
         Ok(())
     }
 
-    /// Stores rows in a derived table, in all its partitions at once.
+    /// Stores rows in a derived table, writing to the table's partitions concurrently.
     pub(crate) async fn apply(&self, table: u64, mut rows: Rows) -> Result<()> {
         // Sort by version, because `store` keeps only the last row of each key. The rows may be out of order: a split's
         // parent may repeat old changes of a key in the same batch as its child's new ones.
@@ -412,7 +416,8 @@ impl Client {
         self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
 
-    /// Stores a backfill's rows, which have distinct keys, in all partitions at once.
+    /// Stores the rows of an index backfill, writing to the partitions of `table` concurrently. The rows have distinct
+    /// keys.
     pub(crate) async fn fill(&self, table: u64, rows: Rows) -> Result<()> {
         self.store(table, rows, &|rows| PartitionRequest::Fill { rows }).await
     }
@@ -431,7 +436,8 @@ impl Client {
         mut rows: Rows,
         request: &dyn Fn(Rows) -> PartitionRequest,
     ) -> Result<()> {
-        // Of several rows with one key, the last is the newest.
+        // Keep only the last row of each key, which is the newest. After the reversal and the stable sort, that row
+        // comes first, and `dedup_by` keeps it.
         rows.reverse();
         rows.sort_by(|a, b| a.0.cmp(&b.0));
         rows.dedup_by(|a, b| a.0 == b.0);

@@ -46,8 +46,8 @@ impl Items {
         if !self.metering.inspects_requests() || is_search(caller) {
             return Ok(None);
         }
-        // A request that is invalid or belongs to another shard has no cost. It passes here, and its handler rejects
-        // it.
+        // A request that is invalid or belongs to another shard has no cost, and is not throttled. Its handler rejects
+        // it later.
         let Some(mut cost) = self.request_cost(groups, caller, payload) else { return Ok(None) };
         cost.continues_page = continues_page(caller);
         self.throttle_located(groups, caller, &cost)?;
@@ -72,9 +72,9 @@ impl Items {
         if !self.metering.inspects_requests() || needs_leader && !will_lead() {
             return Ok(());
         }
-        // A write whose stamp names a different leader term is not executed: the handler only looks for an earlier
-        // attempt of it. So the write is not charged. If there was no earlier attempt, the router sends the write
-        // again.
+        // A router stamps each write with the leader term that it expects. If that is not the current term, the write
+        // is not executed: the handler only looks for an earlier attempt of it. So the write is not charged. If there
+        // was no earlier attempt, the router sends the write again.
         if caller.is_stamped() && groups.replica(group).leader_term() != Some(self.stamp.term) {
             return Ok(());
         }
@@ -122,12 +122,12 @@ impl Items {
         admitted.map_err(|throttle| self.metering.throttling_error(groups, group, &throttle))
     }
 
-    /// Estimates a request's cost in half units, without disk reads. The request's key is in
-    /// `self.key`.
+    /// Estimates a request's cost in halves of a capacity unit, without disk reads. The request's key is in `self.key`.
     fn cost_of(&self, groups: &Groups, cost: &RequestCost) -> u64 {
         let RequestCost { target, operation, items, new_bytes, needs_leader, .. } = *cost;
-        // The minimum cost is good enough unless the partition is being watched for a load-based split. An exact cost
-        // also needs the key of a single item, and a Scan has none: it starts at a hash.
+        // Estimate the cost from the item's size only while the partition is being watched for a load-based split.
+        // Otherwise the minimum cost is good enough. The estimate also needs the key of a single item. A Scan has no
+        // such key, because it starts at a hash.
         if !self.metering.hot.watches(target.group)
             || items != 1
             || KeyRef::validate(self.key.as_bytes()).is_err()
@@ -206,7 +206,7 @@ impl Metering {
         Refusal::throttled(message, ErrorDetail::throttled(exceeded)).retry_after(retry_after_nanos)
     }
 
-    /// Describes a throttle: its cause, table, key range and hottest key.
+    /// Builds the text of a throttling error, which names the cause, the table, the key range and the hottest key.
     fn reason(
         &self,
         groups: &Groups,

@@ -60,8 +60,8 @@ fn split_refusal(reason: &NotDivided) -> Rejected {
         NotDivided::Refused(refused) => !matches!(refused, Refused::Failed | Refused::Closing),
         _ => matches!(reason, NotDivided::NotHere | NotDivided::Damaged | NotDivided::NotNow(_)),
     };
-    // The error's own text says that the member is receiving a snapshot. But the member may also be an absent one,
-    // for which a log replica stands in, so this message is more general.
+    // The `Display` text of `NotSplit::Moving` says that the member is receiving a snapshot. But the error also occurs
+    // if the member is absent and a log replica temporarily replaces it. So use a message that covers both cases.
     let problem = match reason {
         NotDivided::NotNow(NotSplit::Moving { id }) => format!("member {id} has no current copy"),
         _ => reason.to_string(),
@@ -353,8 +353,8 @@ impl Control {
         })?;
         let known = lead.catalog.capacity(table);
         let partitions = known.map_or(0, |(_, partitions)| partitions);
-        // A standalone node splits its partitions as they are used, so any number of partitions is enough for the
-        // wanted capacity.
+        // `enough` is the partition count against which the wanted capacity is checked. A standalone node splits its
+        // partitions as they are used, so the check must never fail there for lack of partitions.
         let enough = if is_clustered { partitions } else { usize::MAX };
         let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
         if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =
@@ -513,7 +513,8 @@ impl Groups {
         self.split(group, cut, self.now).map_err(|reason| split_refusal(&reason))
     }
 
-    /// See [`Shard::hand_over`](crate::shard::Shard::hand_over).
+    /// Starts to transfer a group's leadership from this shard to another. See
+    /// [`Shard::hand_over`](crate::shard::Shard::hand_over).
     pub(in crate::shard) fn hand_over(
         &mut self,
         group: GroupId,

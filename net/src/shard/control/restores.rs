@@ -35,7 +35,8 @@ const POLL_NANOS: u64 = Nanos::PER_SECOND;
 /// How long a router's backup call waits here for a worker's result. It is shorter than the router's own timeout.
 const CALL_NANOS: u64 = 9 * Nanos::PER_SECOND;
 const CALLS_MAX: usize = 256;
-/// The maximum size of a restore job as the system group stores it. A job holds little more than one item key.
+/// The maximum size of a restore job as the system group stores it. The limit can be small, because a job holds little
+/// more than one item key.
 const JOB_BYTES_MAX: usize = 32 * 1024;
 
 /// A router's call that has no result yet.
@@ -43,10 +44,10 @@ const JOB_BYTES_MAX: usize = 32 * 1024;
 struct Pending {
     id: u64,
     caller: Caller,
-    /// The call, until a worker takes it.
+    /// The call itself. None once it has been handed to a worker.
     call: Option<BackupCall>,
     starts_archive: bool,
-    /// The call's audit record, in case it fails.
+    /// The audit record to store if the call fails.
     record: Option<Record>,
 }
 
@@ -160,8 +161,8 @@ impl Relay {
                 "too many backup calls are waiting",
             ));
         }
-        // Call ids follow the wall clock. A worker's late result for a call of an earlier leader therefore matches no
-        // call here.
+        // Call ids are derived from the wall clock, so they differ from the ids that an earlier leader used. A worker's
+        // late result for one of that leader's calls therefore matches no call of this leader.
         let id = (self.last_id + 1).max(groups.unix_millis(caller) << 16);
         self.last_id = id;
         let record = requests.recorder.running.clone();
@@ -251,7 +252,8 @@ impl Control {
         if table.len() > SETTINGS_BYTES_MAX + JOB_BYTES_MAX || !settings.is_restoring() {
             return invalid("the settings are too large, or have no restore job");
         }
-        // Partitions begin half full, as after a split.
+        // Compute how many partitions the restored data needs if each begins at half of the size limit, as it would
+        // after a split.
         let for_size = self.size_splits.bytes_max.map_or(0, |max| bytes.div_ceil(max / 2 + 1));
         let created_unix_millis = groups.unix_micros() / 1000;
         let (lead, _) = self.system.serve(groups, requests)?;
@@ -261,8 +263,8 @@ impl Control {
         }
         let max = lead.context.partitions_max();
         let counted = settings.extended.as_mut().map(|it| it.count_partitions(caps, max.into()));
-        // Only an import fails if the table's warm throughput needs more partitions than the cluster allows. A restore
-        // must succeed even then.
+        // The table's warm throughput may need more partitions than the cluster allows. An import fails in that case. A
+        // restore must still succeed, so it ignores the error.
         if settings.restore.as_ref().is_some_and(|it| it.is_import()) {
             counted.transpose().map_err(NotStored::Invalid)?;
         }

@@ -54,16 +54,18 @@ pub(in crate::shard) struct System {
     pub(in crate::shard) group: Option<GroupOrdinal>,
     /// The state machine, while this shard leads the group.
     lead: Option<Box<SystemState>>,
-    /// The state machines of earlier terms. They are freed a little per turn.
+    /// The state machines of earlier terms of leadership, which are no longer used. Their memory is freed a little in
+    /// each turn.
     former: Vec<SystemState>,
-    /// The last key that was loaded in this term.
+    /// The last key of the system group's items that this leader has loaded into the state machine in its current term.
     read_upto: Vec<u8>,
-    /// Whether all keys are loaded.
+    /// Whether this leader has read all of the system group's items.
     is_read: bool,
     load_waits: Option<PageId>,
-    /// After a corrupt page, loading resumes no earlier than this.
+    /// The earliest time at which loading resumes after it has met a corrupt page.
     read_at: Nanos,
-    /// The last write to a table's record. Responses about tables must wait for it.
+    /// The log position of the last proposed write to a table's record. Responses about tables must wait until that
+    /// write is chosen.
     last_write: Option<Mark>,
     /// The node list in the system group, which may be newer than this shard's topology.
     pub(in crate::shard) nodes: Option<Topology>,
@@ -71,7 +73,8 @@ pub(in crate::shard) struct System {
     pub(super) writing_nodes: Option<Topology>,
     /// How long a node may be unreachable before its replicas are replaced.
     pub(in crate::shard) replace_after_nanos: u64,
-    /// See [`Shard::set_rebuild_after`](crate::shard::Shard::set_rebuild_after).
+    /// How long log replicas temporarily replace an absent node's replicas before its data is rebuilt elsewhere. With
+    /// None, groups do not wait for the node. See [`Shard::set_rebuild_after`](crate::shard::Shard::set_rebuild_after).
     pub(in crate::shard) rebuild_after_nanos: Option<u64>,
     /// Whether replicas and leaders are rebalanced automatically.
     pub(in crate::shard) balances: bool,
@@ -88,8 +91,8 @@ impl System {
         System { replace_after_nanos: DEAD_AFTER_NANOS, haste: 1, random_seed, ..System::default() }
     }
 
-    /// Discards the state machine when leadership is won or lost, because its tables may be
-    /// outdated.
+    /// Discards the state machine, because its copy of the tables may be outdated. The shard calls this when it wins or
+    /// loses the system group's leadership.
     pub(in crate::shard) fn forget(&mut self) {
         self.former.extend(self.lead.take().map(|lead| *lead));
         self.read_upto.clear();
@@ -150,7 +153,8 @@ impl System {
         lead
     }
 
-    /// Whether this shard is in a cluster, and has a member of the system group that does not hold the leader's lease.
+    /// Whether this shard is in a cluster and has a member of the system group, but that member does not hold a valid
+    /// leader's lease at `now`.
     fn has_lapsed(&self, groups: &Groups, now: Nanos) -> bool {
         let system = groups.cluster().zip(self.group);
         system.is_some_and(|(replication, group)| !replication.holds_lease(group, now))
@@ -181,8 +185,9 @@ impl System {
                     continue;
                 }
                 Err(refusal) if refusal.code == ErrorCode::DiskFull => refusal,
-                // The store has no space right now, so the write is tried again later. Or another shard is about to
-                // become the leader, and continues the work.
+                // The write could not be proposed, so queue it again. If the store has no space right now, this shard
+                // retries the write later. If another shard is about to become the leader, that shard continues the
+                // work.
                 Ok(None) | Err(_) => return lead.context.write_later(write),
             };
             let Some(table) = lead.no_room(write) else { return };
@@ -196,9 +201,9 @@ impl System {
     /// Returns the state machine if this shard can serve table requests. If the state includes writes that are not
     /// chosen yet, also returns the log position that a response must wait for.
     ///
-    /// If one request can undo another's change, each must also wait for that log position before it changes anything.
-    /// A request runs again when its own write is chosen. Without the wait, two such requests would undo each other
-    /// every time that they run again, and neither would end.
+    /// If two requests can undo each other's changes, each must also wait for that log position before it changes
+    /// anything. The reason is that a request runs again when its own write is chosen. Without the wait, each of the
+    /// two would undo the other's change whenever it runs again, and neither would ever finish.
     pub(in crate::shard) fn serve(
         &mut self,
         groups: &mut Groups,
@@ -226,7 +231,7 @@ impl System {
         Ok((lead, behind))
     }
 
-    /// The shard that leads the system group, as far as this one knows.
+    /// The shard that leads the system group, as far as this shard knows. None if the leader is unknown.
     pub(in crate::shard) fn leading_shard(&self, groups: &Groups) -> Option<Peer> {
         let replication = groups.replication.as_deref()?;
         let leader = self.group.and_then(|group| replication.leader(group, groups.now));
@@ -287,7 +292,8 @@ impl System {
             RangeEnd::Stopped => {}
             RangeEnd::Exhausted => {
                 self.is_read = true;
-                // With few tables, loading finishes in this turn.
+                // Start to match the loaded tables with their partitions at once. With few tables, loading then
+                // finishes in this turn.
                 return lead.join_loaded(now).map(drop);
             }
         }
@@ -301,8 +307,8 @@ pub(super) fn no_space_for_records() -> Refusal {
 }
 
 impl Control {
-    /// Whether the shard needs another turn at once, for the system group's state machine or for the orders that its
-    /// leader has sent to this shard.
+    /// Whether the shard needs another turn at once. It does if the system group's state machine has work left, or if
+    /// commands from the system group's leader wait to be carried out on this shard.
     pub(in crate::shard) fn has_work(&self, groups: &Groups, now: Nanos) -> bool {
         let is_running = !groups.stopping && groups.store.failure().is_none();
         is_running && (self.system.is_busy(now) || self.orders.is_busy())
@@ -336,8 +342,9 @@ impl Control {
         }
     }
 
-    /// Registers a group's partition. Returns `None` if the stored description is invalid or does
-    /// not list the group.
+    /// Adds a group's partition to this shard's tables, so that requests can find it. `payload` is the table
+    /// description that is stored with the group. Returns `None` if that description is invalid or does not list the
+    /// group.
     pub(super) fn adopt(
         &mut self,
         groups: &mut Groups,
@@ -420,8 +427,9 @@ impl Control {
         let from = groups.me();
         for order in orders {
             let (to, message) = match order {
-                // **Rule (identity).** Do not order a table's initial members without the lease: another leader may
-                // already have placed them on other shards. The state machine repeats the order later.
+                // **Rule (identity).** `Order::Found` tells a shard to create the initial members of a new table's
+                // groups. Do not send it without the leader's lease: another leader may already have placed those
+                // members on other shards. The state machine repeats the order later.
                 Order::Found { .. } if self.system.has_lapsed(groups, now) => continue,
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));
@@ -464,7 +472,7 @@ impl Control {
 }
 
 impl Groups {
-    /// The wall-clock time at which a request arrived.
+    /// The wall-clock time at which a request arrived, in milliseconds since 1970.
     pub(super) fn unix_millis(&self, caller: Caller) -> u64 {
         self.context.unix_millis_at_zero + caller.arrived_at.0 / Nanos::PER_MILLI
     }

@@ -27,13 +27,13 @@ pub(in crate::shard) struct Partitions {
     loaded: IdMap<GroupOrdinal, Partition>,
     /// The loaded partitions that may have served transactions.
     pub(in crate::shard) with_locks: BTreeSet<GroupOrdinal>,
-    /// The groups whose member here has just become the leader, and whose partitions are not loaded yet.
+    /// The groups whose member on this shard has just become the leader, and whose partitions are not loaded yet.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
 }
 
 impl Partitions {
-    /// The group's loaded partition. A dropped group's ordinal can be reused before its term has ended, so the id is
-    /// checked too.
+    /// The group's partition, if it is loaded. The group's id is compared too, because the entry in `loaded` may belong
+    /// to a dropped group whose ordinal has already been reused.
     #[inline]
     fn get(&self, store: &Store, group: GroupOrdinal) -> Option<&Partition> {
         self.loaded.get(&group).filter(|it| store.groups.has_id(group, it.id))
@@ -70,7 +70,8 @@ impl Partitions {
 }
 
 impl Groups {
-    /// Proposes a put or a delete. A group without reserved rows has no [`Partition`], and logs the write as it is.
+    /// Proposes a put or a delete. A group without reserved rows (such as locks or change log records) has no
+    /// [`Partition`], so the write is appended directly to the group's log.
     #[inline(always)]
     pub(in crate::shard) fn propose(
         &mut self,
@@ -93,7 +94,8 @@ impl Groups {
         proposed.map_err(|blocked| self.on_blocked(group, blocked, Some(request)))
     }
 
-    /// Whether clients' writes to the group wait for a lagging index or stream, which is then the bottleneck.
+    /// Whether clients' writes to the group must wait because one of its indexes or its stream lags. If so, also
+    /// records that lag as the current bottleneck for the scheduler.
     pub(in crate::shard) fn is_braked(&mut self, group: GroupOrdinal) -> bool {
         let is_braked =
             self.queue(group).is_some_and(|it| it.is_braked(self.unix_micros())) && !self.stopping;
@@ -118,8 +120,9 @@ impl Groups {
         }
     }
 
-    /// Handles what a blocked partition cannot do itself: finds the leader for a redirect, or frees space on a full
-    /// disk.
+    /// Follows up on a partition's `Blocked` result with the steps that need the whole shard. For `NotLeading`, it
+    /// redirects the request, or lets it wait for a new leader. For a full disk, it lets all loaded partitions free
+    /// space. Returns the final reason why the request is blocked.
     #[cold]
     pub(in crate::shard) fn on_blocked(
         &mut self,
@@ -145,8 +148,8 @@ impl Groups {
         refusal.into()
     }
 
-    /// Runs `propose` with a `claim`, which says how much of the disk's reserved space an entry may use. The entries
-    /// that `propose` makes get at least that claim.
+    /// Runs `propose`, and lets the entries that it makes use the disk's reserved space. A `claim` is a level that says
+    /// how much of that reserve an entry may use. Each entry gets `claim`, or its own level if that is higher.
     pub(in crate::shard) fn claiming<T>(
         &mut self,
         claim: Claim,
@@ -201,7 +204,7 @@ impl Groups {
         Ok((log, &mut self.partitions))
     }
 
-    /// A partition that is known to be loaded, and its log.
+    /// Returns the group's partition and its log. The caller must know that the partition is loaded.
     #[inline]
     pub(in crate::shard) fn loaded(&mut self, group: GroupOrdinal) -> (&mut Partition, Log<'_>) {
         let (log, partitions) = self.log(group).expect("replication runs");
@@ -223,7 +226,8 @@ impl Groups {
         }
     }
 
-    /// Loads the partition of a group that this shard leads, unless that is done.
+    /// Loads the partition of a group that this shard leads, unless it is loaded already. Returns the partition and its
+    /// log.
     pub(in crate::shard) fn load(
         &mut self,
         group: GroupOrdinal,
@@ -241,7 +245,7 @@ impl Groups {
         Ok(self.loaded(group))
     }
 
-    /// Like [`Groups::load`], with the partition's [queue](Partition::load_queue).
+    /// Like [`Groups::load`], but also loads the partition's [queue](Partition::load_queue).
     pub(in crate::shard) fn load_queue(
         &mut self,
         group: GroupOrdinal,
@@ -250,9 +254,9 @@ impl Groups {
         partition.load_queue(&mut log).map(|()| (partition, log))
     }
 
-    /// Loads the partitions of the groups that have just got their leader here. This does not wait for a client's
-    /// write, because a partition may already have records to deliver or transactions to recover. Returns when to try
-    /// again.
+    /// Loads the partitions of the groups that this shard has just begun to lead. Loading does not wait for a client's
+    /// first write, because a partition may already have records to deliver or transactions to recover. Returns when to
+    /// try again.
     pub(in crate::shard) fn load_new_partitions(&mut self) -> Option<Nanos> {
         for group in std::mem::take(&mut self.partitions.unloaded) {
             let replica = self.replica(group);
@@ -268,7 +272,7 @@ impl Groups {
         (!self.partitions.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
     }
 
-    /// Runs the timers of change logs. Returns when the next is due.
+    /// Runs the due timers that trim the partitions' change logs. Returns when the next timer is due.
     pub(in crate::shard) fn tidy_logs(&mut self) -> Option<Nanos> {
         for _ in 0..TIMERS_AT_ONCE {
             let &(at, group) = self.agenda.untidy.front()?;
@@ -281,7 +285,8 @@ impl Groups {
         Some(self.now)
     }
 
-    /// Runs the timers of sweepers. Returns when the next is due.
+    /// Runs the due timers of the sweepers, which delete the partitions' expired rows. Returns when the next timer is
+    /// due.
     #[inline]
     pub(in crate::shard) fn check_sweeps(&mut self) -> Option<Nanos> {
         self.agenda.sweeps.next_at()?;

@@ -33,7 +33,7 @@ struct LocalPartition {
 pub(in crate::shard) enum Position<'a> {
     /// At this encoded key, or the first key after it.
     At(&'a [u8]),
-    /// At the last key before this one. None means the last key of all.
+    /// At the last key before the given key. `Before(None)` means at the table's last key.
     Before(Option<&'a [u8]>),
 }
 
@@ -51,7 +51,7 @@ impl Position<'_> {
 #[derive(Debug)]
 pub(in crate::shard) struct Table {
     pub(in crate::shard) description: Arc<TableDescription>,
-    /// The kind of derived table, if it is one.
+    /// The kind of data that the table holds, if it is a derived table (an index or streams). None for any other table.
     pub(in crate::shard) derived: Option<derived::Kind>,
     tenant: Tenant,
     /// Whether the table is deleted, so that only the archive and prepared transactions still need it.
@@ -124,7 +124,7 @@ impl Table {
         }
     }
 
-    /// Like [`Table::partition_at`], for the encoded key of an item.
+    /// Like [`Table::partition_at`], but takes the encoded key of an item, and returns only the group.
     #[inline(always)]
     pub(in crate::shard) fn group_for(
         &self,
@@ -147,7 +147,7 @@ impl Table {
         }
     }
 
-    /// Rejects requests that name items, unless the table can have any.
+    /// Rejects a request for an item if the table has no items that clients may access; see the field `has_items`.
     #[inline(always)]
     pub(in crate::shard) fn check_has_items(&self) -> Result<(), Refusal> {
         if self.has_items {
@@ -181,7 +181,8 @@ pub(in crate::shard) struct Tables {
 }
 
 impl Tables {
-    /// Lists this shard's partitions in its node's directory, under this address.
+    /// Starts to list this shard's partitions in the directory that the node's shards share for redirects. `address` is
+    /// the address at which this shard serves them.
     pub(in crate::shard) fn publish_at(&mut self, address: SocketAddr) {
         let is_changed = self.publisher.as_ref().is_none_or(|known| known.address != address);
         let Some(siblings) = self.siblings.clone().filter(|_| is_changed) else { return };
@@ -226,8 +227,8 @@ impl Tables {
     }
 
     /// Temporarily adds a table that only other shards of this node hold. With the table's description, a handler can
-    /// compute the request's key and redirect the client. Returns true if the table was added. The caller must then
-    /// remove it after the handler has run.
+    /// compute the request's key and redirect the client. Returns true if the table was added. In that case, the caller
+    /// must remove the table again after the handler has run.
     pub(in crate::shard) fn add_foreign(&mut self, id: TableId) -> Result<bool, Refusal> {
         let is_foreign = |_: &_| id.0 != 0 && !self.by_id.contains_key(&id);
         let Some(publisher) = self.publisher.as_ref().filter(is_foreign) else { return Ok(false) };
@@ -327,7 +328,8 @@ impl Tables {
         partitions.iter_mut().find(|partition| partition.group == group)
     }
 
-    /// Records that the published table description has the group's partition at `epoch`.
+    /// Records that the published table description now lists the group's partition with `epoch`. Clients that send an
+    /// older epoch are then told to fetch the description again.
     pub(in crate::shard) fn described(&mut self, group: GroupOrdinal, epoch: u64) {
         if let Some(partition) = self.partition_mut(group) {
             partition.described = partition.described.max(epoch);

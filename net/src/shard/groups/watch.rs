@@ -43,14 +43,15 @@ struct Tombstones {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watch {
     pub(in crate::shard) journal: ChangeOrder<News>,
-    /// The groups that are in the journal, with their ids.
+    /// The groups that have an entry in the journal, each with its group id.
     listed: BTreeMap<GroupOrdinal, u64>,
-    /// The groups whose status is reported at `report_at`.
+    /// The groups whose queue status may have changed. They are added to the journal at the time `report_at`.
     pub(in crate::shard) touched: BTreeSet<GroupOrdinal>,
     report_at: Nanos,
     tombstones: BTreeMap<GroupOrdinal, Tombstones>,
     serial: u64,
-    /// The requested index verifications, by group id and target table, each with the time at which it lapses.
+    /// The index verifications that were requested, by group id and target table. Each value says what to compare, and
+    /// when the request expires.
     pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// The time at which the requests that wait for a change queue run again, even if no queue has changed.
     pub(in crate::shard) check_at: Nanos,
@@ -85,7 +86,8 @@ impl Watch {
         };
     }
 
-    /// See [`QueueStatus::tombstones`](forebay_core::changes::QueueStatus::tombstones).
+    /// The approximate number of tombstones that an index's partition may not purge yet. See
+    /// [`QueueStatus::tombstones`](forebay_core::changes::QueueStatus::tombstones).
     pub(in crate::shard) fn tombstones(&self, group: GroupOrdinal, config: &Config) -> Option<u64> {
         match (self.tombstones.get(&group), config) {
             (Some(known), Config::Index { floor, .. }) if known.newest_version >= *floor => {
@@ -119,8 +121,8 @@ impl Groups {
         }
     }
 
-    /// Whether the journal reports on the group. It does if the table is not deleted, and the group's change queue is
-    /// loaded here or waits for its parent's configuration after a split.
+    /// Whether the journal reports on the group. Two conditions must hold. The group's table is not deleted. And the
+    /// group's change queue is loaded on this shard, or waits for its parent's configuration after a split.
     pub(in crate::shard) fn is_followed(&self, group: GroupOrdinal) -> bool {
         self.tables.table_of(group).is_some()
             && !self.tables.is_retired(group)
@@ -139,8 +141,9 @@ impl Groups {
         changed.append(&mut self.agenda.unreported);
         for group in changed {
             let is_led = self.tables.table_of(group).is_some() && self.leads(group);
-            // `load_queue` is also called for a queue that is already loaded, because it applies the current cluster
-            // version. Loading can fail, for example on a full disk, and is then tried again at the next report.
+            // Call `load_queue` even for a queue that is already loaded, because that call also adapts the queue to the
+            // current cluster version. Loading can fail, for example on a full disk, and is then tried again at the
+            // next status report.
             let is_unloaded = is_led
                 && (self.queue(group).is_some() || self.replica(group).may_have_queue())
                 && self.load_queue(group).is_err();
@@ -178,7 +181,8 @@ impl Groups {
     }
 }
 
-/// Whether a consumer lags, or a backfill or copy is unfinished, so that the status changes without any new entry.
+/// Whether a consumer lags, or an index backfill or a full copy to another region is unfinished. The status of such a
+/// queue can change even though no new log entry is applied.
 fn is_unfinished(queue: &Queue) -> bool {
     let mut peers = queue.state().cursors.values();
     queue.behind().next().is_some()

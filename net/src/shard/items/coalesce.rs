@@ -6,11 +6,11 @@
 //!                                                                └─► each Get waits for its page
 //! ```
 //!
-//! Reading an item that is in no CPU cache waits for several memory accesses, each of which takes longer than the rest
-//! of the request. If the accesses of several Gets overlap, they cost little more than those of one Get. So when a
-//! Get's frame arrives, the shard only finds its partition. It reads the item together with those of the next few Gets,
-//! before the turn's other work. The Get returns the state at the moment of that read, which lies between its request
-//! and its response. Gets and writes on one connection have no guaranteed order.
+//! Reading an item that is in no CPU cache needs several memory accesses, each of which takes longer than the rest of
+//! the request. If the accesses of several Gets overlap, they cost little more than those of one Get. So when a Get's
+//! frame arrives, the shard only finds the Get's partition and queues the Get. The shard then reads the items of
+//! several queued Gets together, before the turn's other work. A Get returns the state at the moment of that read,
+//! which lies between its request and its response. Gets and writes on one connection have no guaranteed order.
 
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
@@ -49,7 +49,7 @@ struct Located {
 pub(in crate::shard) struct CoalescedGets {
     gets: Vec<Located>,
     keys: Vec<u8>,
-    /// The original requests, in case one has to wait.
+    /// The payloads of the queued Gets, concatenated. A Get that has to wait needs its payload in order to run again.
     payloads: Vec<u8>,
 }
 

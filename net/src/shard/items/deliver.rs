@@ -24,7 +24,7 @@ use crate::shard::request::dispatch::Outcome;
 /// its records take space both in the queue and at their destination. With large batches, a few partitions could
 /// therefore use up the disk's whole reserve.
 const FULL_READ_BYTES_MAX: usize = 4 << 10;
-/// The response size at which no further partition is added.
+/// Once a response has reached this size, the records of no further partition are added to it.
 const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
 /// The response size below which a read of records waits for uncached pages, instead of returning what it has. A
 /// backlog that is on disk is thus delivered in large batches too.
@@ -38,7 +38,8 @@ const ENTRY_BYTES: usize = 128;
 /// How long a service's long poll waits for a change.
 const FOLLOW_NANOS: u64 = Nanos::PER_SECOND / 2;
 
-/// Whether a request that has found no change, or lacks a page, may still wait.
+/// Whether a service's request that has found no change, or needs an uncached page, may keep waiting. It may until
+/// `FOLLOW_NANOS` after its arrival, unless the shard is stopping.
 pub(in crate::shard) fn may_wait(groups: &Groups, caller: Caller) -> bool {
     groups.now.since(caller.arrived_at) < FOLLOW_NANOS && !groups.stopping
 }
@@ -153,8 +154,9 @@ fn read_one(
     acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
     update_brake(groups, group, wanted, before);
     let (partition, log) = groups.loaded(group);
-    // If the consumer is not behind, return nothing, although records that only log the cursors may follow its cursor.
-    // Acknowledging such a record would move the cursor, and so cause another such record.
+    // If the consumer has all changes, return no records, even if records that only store the cursors follow its
+    // cursor. Delivering those would never end: the consumer's acknowledgement would move its cursor, and the leader
+    // would log the moved cursor in yet another record.
     if partition.queue().behind().all(|it| it != wanted.consumer) {
         partition.is_watched = true;
         // This reader still uses the one cursor that all consumers shared before an upgrade. Report the queue's status,
@@ -205,7 +207,8 @@ pub(super) fn acknowledge(
     Ok(())
 }
 
-/// Copies a running queue's applied records after the consumer's cursor into `records` (**Rule (applied records)**).
+/// Copies the change queue's records after the consumer's cursor into `records`. The queue must be loaded and
+/// configured. **Rule (applied records).** Only applied records are copied, never those that are still in flight.
 pub(super) fn read(
     groups: &mut Groups,
     group: GroupOrdinal,

@@ -239,12 +239,14 @@ fn respond(requests: &mut Requests, caller: Caller, reply: &ChangeReply) -> Outc
     Outcome::Done
 }
 
-/// The position and the timestamp in an acknowledgement.
+/// Converts the serialized form of a consumer's acknowledgement into the position and the timestamp of the last
+/// delivered record. None if nothing is acknowledged.
 pub(super) fn place_of(delivered: &Archived<Option<(u64, u64)>>) -> Option<(u64, u64)> {
     delivered.as_ref().map(|it| (it.0.to_native(), it.1.to_native()))
 }
 
-/// Checks that the group serves the key now. Returns its table.
+/// Checks that `key` belongs to the group's partition, and that this shard may serve it now as the leader. Returns the
+/// id of the partition's table.
 pub(super) fn check_key(
     groups: &mut Groups,
     group: GroupOrdinal,
@@ -278,9 +280,9 @@ pub(super) fn prefetch<'a>(
     last
 }
 
-/// How long a partition with a full disk waits for an absent replica, which may return with free space, before it
-/// reports itself as full. That report makes the index coordinator delete disabled streams. The time is longer than a
-/// reboot.
+/// How long a partition with a full disk waits for an absent replica before it reports itself as full. The replica may
+/// return with free space, and the report is costly: it makes the index coordinator delete disabled streams. The time
+/// is longer than a reboot takes.
 const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
 
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
@@ -291,8 +293,8 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         status.tombstones = groups.watch.tombstones(group, queue.config());
         let stats = groups.store.groups.stats(group);
         status.size = Some((stats.items, stats.bytes));
-        // `final_position` promises that no write of this region follows it. Withhold it while the partition has locks,
-        // because a prepared transaction may still commit.
+        // `final_position` promises that this region makes no write after that position in the queue. Omit it from the
+        // status while the partition has locks, because a prepared transaction may still commit.
         status.final_position.take_if(|_| partition.locks.count() > 0);
         // This flag makes the index coordinator delete disabled streams. So it is set only if full disks stop the
         // group's writes, and not if one replica is full while a majority still has space.
@@ -319,6 +321,7 @@ fn locate(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
     })
 }
 
+/// The version of rows that are read from the partition now: the timestamp of the change queue's last applied record.
 /// See [`ChangeReply::version`].
 pub(super) fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, NotLogged> {
     groups.readable(group)?;

@@ -1,4 +1,5 @@
-//! The handler that loads a restored table's items, and reads their digest.
+//! The handler for restore requests, which either write items into a table that is being restored, or compute the
+//! digest of its items.
 
 use forebay_core::ids::TableId;
 use forebay_core::message::{ArchivedRestoreRequest, ErrorCode};

@@ -21,13 +21,14 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::waiting::Wait;
 
-/// The memory for remembering retries that have arrived: enough for the last 30,000.
+/// The memory, in bytes, in which the shard remembers the retried writes that it has received. It is enough for the
+/// last 30,000 retries.
 pub(super) const RETRIES_BYTES: usize = 1 << 20;
 
-/// Selects from an item the attributes that the write returns.
+/// A function that picks, from an item, the attributes that a write's response returns.
 type Select<'a> = &'a dyn Fn(ItemRef<'_>) -> Result<Option<Vec<u8>>, Refusal>;
 
-/// The [`Select`] of a Put or a Delete.
+/// The [`Select`] function for a Put or a Delete, which returns the whole item.
 pub(super) fn all_attributes(item: ItemRef<'_>) -> Result<Option<Vec<u8>>, Refusal> {
     Ok(Some(item.bytes().to_vec()))
 }
@@ -50,8 +51,9 @@ impl Items {
         self.look_up(groups, requests, caller, group, select)
     }
 
-    /// Whether the write can be executed without a lookup, which is the usual case. It must be a first attempt, its
-    /// stamp must name the leader's current term, and no retry of it may have arrived earlier.
+    /// Whether the write can be executed without a search for an earlier attempt, which is the usual case. Three
+    /// conditions must hold: the write is a first attempt, its stamp names the leader's current term, and no retry of
+    /// the write has overtaken it.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
         let lacks =
@@ -64,7 +66,9 @@ impl Items {
             && lacks(&self.retries)
     }
 
-    /// **Rule (lookup first).** Searches the applied and in-flight entries for an earlier attempt of the write.
+    /// Searches the applied and in-flight entries for an earlier attempt of the write. **Rule (lookup first).** The
+    /// search comes before the write is executed, so that a retry is not executed a second time. Returns None if the
+    /// write is to be executed, and otherwise the request's outcome.
     #[cold]
     fn look_up(
         &mut self,

@@ -1,4 +1,5 @@
-//! Stores a service's batch of rows: those of an index or a stream, or another region's writes.
+//! Stores a batch of rows that a background service has sent: rows of an index or a stream, or writes from another
+//! region.
 //!
 //! A batch keeps its progress while it waits for pages or space, so that it costs one round trip and few WAL writes. A
 //! batch ends early if it is throttled, or has waited so long that it is [overdue](Groups::is_overdue). Its response
@@ -23,10 +24,12 @@ use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::scheduler::Class;
 
-/// The number of rows that an overdue background batch may store although the shard has no spare capacity.
+/// The number of rows that a background batch may store although the shard has no spare capacity, once the batch has
+/// waited so long that it is overdue.
 const OVERDUE_ROWS: usize = 32;
-/// How long a batch from another region may wait before it ends early with a partial result. The time is long, half of
-/// the sender's timeout, because the rest of the batch would have to cross the link between the regions again.
+/// How long a batch from another region may wait before it ends early with a partial result. The time is half of the
+/// sender's timeout. It is this long because ending early is costly: the rest of the batch has to cross the link
+/// between the regions again.
 const REMOTE_PATIENCE_NANOS: u64 = 10 * forebay_core::time::Nanos::PER_SECOND;
 
 /// The progress of a batch: how many of its first rows were proposed, or skipped as outdated. A change of leader may
@@ -37,7 +40,7 @@ pub(in crate::shard) struct StoredRows {
     term: Term,
 }
 
-/// The rows of one request, and its progress.
+/// The rows of one request, and how many of them are stored so far.
 pub(super) struct Batch<'a> {
     pub(super) caller: Caller,
     pub(super) group: GroupOrdinal,
@@ -109,7 +112,7 @@ impl Batch<'_> {
 }
 
 impl Items {
-    /// Stores a row of a derived table, unless a newer one is there.
+    /// Stores a row of a derived table, unless the table already has a newer version of that row.
     pub(super) fn apply_row(
         &mut self,
         groups: &mut Groups,
@@ -120,8 +123,9 @@ impl Items {
     ) -> Result<(), NotLogged> {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
-        // **Rule (index floor).** Ignore a row whose version is below the index's floor. Tombstones below the floor may
-        // have been purged, so storing the row could bring back a deleted one.
+        // **Rule (index floor).** Ignore a row whose version is below the index's *floor*, the version below which
+        // tombstones may have been purged. Without its tombstone, a deleted row would come back if this old version
+        // were stored.
         if row.version < floor && !planted::has(Bug::IgnoreFloor) {
             return Ok(());
         }

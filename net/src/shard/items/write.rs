@@ -50,9 +50,9 @@ fn refuse_return_values(wanted: ArchivedReturnValues) -> Result<(), Refusal> {
     }
 }
 
-/// Checks, before a write reads its item, that no transaction has locked the key, and that no request which spans
-/// several turns has reserved it. Without the lock check, a condition could fail on a value that a committed
-/// transaction is about to replace.
+/// Checks that no transaction has locked the key, and that no request which spans several turns has reserved it. A
+/// write makes this check before it reads its item. Without the check for locks, the write's condition could fail on a
+/// value that a committed transaction is about to replace.
 #[inline]
 fn check_unlocked(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<(), Blocked> {
     if groups.agenda.holds.has(key) {
@@ -99,7 +99,8 @@ fn with_index_units(then: Then, indexes: &[IndexUnits], table: Units) -> Then {
 /// The progress of a BatchWrite.
 #[derive(Debug)]
 pub(in crate::shard) struct BatchProgress {
-    /// One result for each operation that was proposed (0) or rejected (its error code), in order.
+    /// The outcomes of the operations handled so far, in order: 0 if the operation was proposed, or the error code if
+    /// it was rejected.
     outcomes: Vec<u16>,
     /// The number of operations in the batch.
     operations: usize,
@@ -128,7 +129,7 @@ impl BatchProgress {
         }
     }
 
-    /// Records that the next operation was rejected.
+    /// Records `refusal` as the outcome of the batch's next operation.
     fn refused(&mut self, refusal: Refusal) {
         self.outcomes.push(refusal.code as u16);
         match refusal.is_redirect() {
@@ -148,7 +149,8 @@ impl BatchProgress {
         self
     }
 
-    /// Returns the first log position that the response must wait for, and the response.
+    /// Builds the batch's response, which must wait for one log position in each group that the batch has written to.
+    /// Returns the position to wait for first, and the waiting request, which holds the other positions.
     pub(in crate::shard) fn answer(mut self, groups: &Groups, caller: Caller) -> (Mark, Request) {
         if groups.is_clustered() {
             // Replace `ShuttingDown` with `NotLeader`. Clients do not retry a batch's write that has failed with
@@ -157,7 +159,8 @@ impl BatchProgress {
                 self.outcomes.iter_mut().filter(|it| **it == ErrorCode::ShuttingDown as u16);
             stopped.for_each(|it| *it = ErrorCode::NotLeader as u16);
         }
-        // A batch reads nothing, so if it proposed nothing, its response need not wait.
+        // If the batch has proposed no write, `marks` is empty, and the default ticket lets the response go at once.
+        // That is safe because a BatchWrite reads no items, so its response cannot depend on other entries in flight.
         let BatchProgress { outcomes, mut marks, consumed, .. } = self;
         let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
         (first, Request { caller: caller.consumed(consumed), then: Then::Batch(outcomes, marks) })
@@ -171,7 +174,7 @@ impl BatchProgress {
     }
 }
 
-/// The state of the current item of `self.key`. If the item exists, `self.old` holds a copy.
+/// What a read has found out about the item with the key `self.key`. If the item exists, `self.old` holds a copy of it.
 struct CurrentItem {
     exists: bool,
     /// Whether the state comes from an entry that is not chosen yet.
@@ -326,7 +329,8 @@ impl Items {
                     );
                     self.write(groups, caller, group, Some(&new), then, returns_new.then_some(&new))
                 }
-                // The error depends on the current item, which may still be in flight.
+                // This error depends on the current item. If the write that produced that item is not chosen yet, the
+                // error is sent only once it is.
                 Err(refusal) => Ok(self.refuse_derived(
                     groups,
                     requests,
@@ -336,7 +340,7 @@ impl Items {
                     refusal,
                 )),
             },
-            // The update only removes attributes, and the item does not exist.
+            // The update only removes attributes, and the item does not exist, so there is nothing to write.
             Ok(None) => {
                 let consumed = self.metering.wrote(group, 0, 0);
                 Ok(self.answer_derived(
@@ -428,8 +432,9 @@ impl Items {
         }
     }
 
-    /// Validates every operation before any is proposed, so an invalid batch writes nothing. Returns false if
-    /// validation must continue in a later turn, after the operations that `keys` already has.
+    /// Validates every operation before any is proposed, so that an invalid batch writes nothing. `keys` collects the
+    /// keys of the operations validated so far. Returns false if the turn's CPU budget is spent before the end. A call
+    /// in a later turn then continues after the operations in `keys`.
     fn check_batch(
         &mut self,
         groups: &Groups,
@@ -577,8 +582,8 @@ impl Items {
         )))
     }
 
-    /// Rejects a write for a reason that depends on the current item. If that item is in flight,
-    /// the error waits until it is chosen.
+    /// Rejects a write for a reason that depends on the current item. If the write that produced that item is not
+    /// chosen yet, the error is sent only once it is.
     fn refuse_derived(
         &mut self,
         groups: &Groups,
@@ -631,7 +636,8 @@ impl Items {
     }
 
     /// Proposes a request's single write. `then` is the response to send when the write is chosen. `source` is the item
-    /// from which the response's attributes were taken. None means the old item.
+    /// from which the response's attributes were taken, or None if they were taken from the item that the write
+    /// replaces.
     #[inline(always)]
     fn write(
         &mut self,

@@ -78,7 +78,8 @@ impl Outcome {
         Outcome::Wait(Wait::Turn(caller.table), progress.map(Box::new))
     }
 
-    /// Turns a temporary refusal into a wait, so that the client does not see it.
+    /// Converts a temporary error into a wait, so that the client does not see the error. Any other error is returned
+    /// unchanged.
     pub(in crate::shard) fn wait_if_temporary(refusal: Refusal) -> Result<Outcome, Refusal> {
         match refusal.fence {
             Some(group) => Ok(Outcome::Wait(Wait::Fence(group), None)),
@@ -98,11 +99,11 @@ pub(in crate::shard) enum Progress {
     Gets(Gets),
     /// The operations that a BatchWrite has proposed so far.
     Writes(BatchProgress),
-    /// The partly evaluated condition of a Put, a Delete or an Update. The `Hold`, if any, keeps other writes off the
-    /// item until the evaluation continues.
+    /// The partly evaluated condition of a Put, a Delete or an Update. The `Hold`, if any, reserves the item's key, so
+    /// that no other write changes the item until the evaluation continues.
     Condition(Evaluation, Option<Hold>),
-    /// A partly executed step of a transaction. The `Hold`, if any, keeps other writes off its keys until the step
-    /// continues.
+    /// A partly executed step of a transaction. The `Hold`, if any, reserves the step's keys, so that no other write
+    /// changes their items until the step continues.
     Transact(Slices, Extents, Option<Hold>),
     /// The rows that a delivery service's batch has stored so far.
     Rows(StoredRows),
@@ -164,7 +165,7 @@ where
     rkyv::access::<T, Failure>(payload).map_err(|_| Refusal::malformed())
 }
 
-/// The table of a client's request or of a restore; 0 for other requests.
+/// The id of the table that a client's request or a restore request addresses; 0 for other requests.
 pub(in crate::shard) fn table_named(caller: Caller, payload: &[u8]) -> Result<u64, Refusal> {
     Ok(match caller.kind {
         Kind::Restore => match message::<ArchivedRestoreRequest<'_>>(payload)? {
@@ -264,8 +265,8 @@ impl Shard {
         };
         if caller.kind == Kind::DescribeNode {
             self.requests.connections.note_offer(conn, frame);
-            // A handshake is answered before admission control. If the shard rejected it, the client would take the
-            // shard for an older release without handshakes.
+            // Answer a handshake before admission control can reject it. A client whose handshake is rejected concludes
+            // that the server runs an older release, which has no handshakes.
             if guard::is_request(frame) {
                 return self.handshake(caller, frame);
             }
@@ -281,8 +282,9 @@ impl Shard {
             || caller.is_stamped() && !self.requests.connections.is_node(conn)
         {
             let words = compat::unsupported(kind, frame.message_version, "server");
-            // A *tag* names the router's client, for the audit log and for access checks. A request with a tag gets
-            // `InvalidRequest`, because after `UnsupportedVersion` a router would repeat it without the tag.
+            // A *tag* is an envelope field that names the router's client, for the audit log and for access checks. An
+            // unsupported request with a tag gets `InvalidRequest` instead of `UnsupportedVersion`. After
+            // `UnsupportedVersion`, the router would repeat the request without the tag.
             let code = tag.map_or(ErrorCode::UnsupportedVersion, |_| ErrorCode::InvalidRequest);
             return self.requests.refuse(caller, &Refusal::new(code, words));
         }
@@ -366,11 +368,15 @@ impl Shard {
             if self.suggests_split(wait) {
                 match target.or_else(|| self.items.target_of(&self.groups, caller, payload)) {
                     Some(target) => self.items.metering.admission.count_queued(target.group.0),
-                    // The request is free, invalid, or for another shard.
+                    // The request has no partition to count it for: it consumes no capacity, is invalid, or is for
+                    // another shard. It skips the queue, unless the scheduler is counting it among the writes in flight
+                    // (`is_timed`).
                     None => is_exempt = !caller.is_timed,
                 }
             }
-            // If other tables have filled the queue, the request is served at once.
+            // The request waits if the queue has space, or if earlier requests wait in its own lane (the queue for its
+            // table and class). Otherwise only other lanes have filled the queue, and the request is served at once
+            // instead of being rejected.
             let may_wait = self.requests.waiting.can_queue(wait, payload.len())
                 || self.requests.controller.has(lane);
             if may_wait && !is_exempt {
@@ -387,8 +393,8 @@ impl Shard {
             return Err(Refusal::constant(ErrorCode::ShuttingDown, "the node is stopping"));
         }
         if self.groups.store.failure().is_some() {
-            // `not_started` redirects the client to another replica. `DescribeNode` and admin commands are about this
-            // very node, so they get a plain failure instead.
+            // `not_started` redirects the client to another replica. `DescribeNode` and admin commands concern this
+            // particular node, so a redirect would not help them, and they get a plain failure.
             return Err(match kind {
                 Kind::DescribeNode | Kind::Admin => Refusal::failed(),
                 _ => self.groups.not_started(),
@@ -414,7 +420,9 @@ impl Shard {
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
-        // A write that has waited elsewhere must not take the space of owed work, or of another table's turn.
+        // If other writes wait in this write's scheduler lane, queue it behind them, even if it has already waited for
+        // something else. Otherwise it could take store space that the scheduler would give to higher-priority writes
+        // (`Class::Owed`), or to another table.
         if !self.requests.controller.is_idle()
             && is_write(caller.kind)
             && caller.mode != Mode::Lookup
@@ -441,8 +449,8 @@ impl Shard {
         if let Some(Progress::Condition(_, hold) | Progress::Transact(.., hold)) =
             progress.as_deref_mut()
         {
-            // While it waited, the request kept other writes off its keys. Release the keys now, or the request would
-            // block itself.
+            // While the request waited, its `Hold` reserved its keys against all writes. Release the keys now, or the
+            // request would block its own write.
             drop(hold.take());
         }
         let table = TableId(table_named(caller, payload)?);
@@ -460,8 +468,8 @@ impl Shard {
         payload: &[u8],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        // A batch is not charged to the turn's CPU budget here. It is charged for each item when it validates that
-        // item.
+        // A batch is not charged to the turn's CPU budget here. The batch's handler charges for each item when it
+        // validates that item.
         let is_batch = matches!(caller.kind, Kind::BatchWrite | Kind::Restore);
         self.items.begin_request(if is_batch { 0 } else { payload.len() }, progress.as_deref());
         if caller.has_saved_stamp {
@@ -517,8 +525,8 @@ impl Shard {
                 control.configure_table(groups, requests, caps, caller, message(payload)?)
             }
             Kind::Admin => {
-                // The command may be a split, and Gets that arrived before it must be served
-                // first.
+                // Serve the queued Gets first. The admin command may split a partition, and Gets that arrived before
+                // the command must be served before the split.
                 self.read_coalesced();
                 let Shard { items, control, groups, requests, .. } = self;
                 control.admin(groups, requests, &items.metering, caller, message(payload)?)

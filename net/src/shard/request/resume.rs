@@ -5,7 +5,8 @@
 //! from the start, against the state at that time. (A Query, Scan or BatchGet continues after the last key that it
 //! read.) This is correct whatever has changed meanwhile, because the interrupted execution had no effect.
 //!
-//! A write for which the store has no space right now waits in its [lane](crate::shard::scheduler).
+//! A write for which the store has no space right now waits in its [lane](crate::shard::scheduler): the scheduler's
+//! queue for its table and class of request.
 //!
 //! **Rule (fence).** A proposed split puts a *fence* before the keys that it gives to the child. A request for such a
 //! key waits until the split has finished or is abandoned. If too many requests wait at fences, the request gets
@@ -127,7 +128,8 @@ impl Shard {
             && lane.class == Class::Client
             && progress.is_none()
             && let ahead = self.requests.controller.waiting_in(lane)
-            // A short wait for the CPU is no reason to refuse a table for another one's backlog.
+            // A write that waits only for the CPU is not rejected here while its own lane is short. The limits that
+            // `may_stall_routed` checks are shared by all tables, so another table's backlog may have filled them.
             && (matches!(wait, Wait::Stalled(_)) || ahead >= LOADER_WRITES as usize)
             && !waiting.may_stall_routed(ahead)
             && self.requests.connections.is_router(caller.conn)
@@ -165,7 +167,8 @@ impl Shard {
         }
     }
 
-    /// Ends a request that cannot wait, and returns any partial result.
+    /// Ends a request that would have to wait but cannot. The client gets the partial result if the request has a
+    /// usable one, and otherwise `refusal`.
     fn cut_short(&mut self, caller: Caller, progress: Option<Box<Progress>>, refusal: &Refusal) {
         match progress.map(|progress| *progress) {
             // A result page may be short, so the items read so far are a valid response.
@@ -185,8 +188,8 @@ impl Shard {
         }
     }
 
-    /// Adds a request to the table of waiting requests. If the request waits for a slot from a term of leadership that
-    /// has ended, it fails instead.
+    /// Adds a request to the shard's waiting requests. If the request would wait for a slot of a leadership term that
+    /// has already ended, it fails instead.
     #[inline(always)]
     fn wait(&mut self, wait: Wait, request: Request) {
         if let Wait::Chosen(Mark::Slot(group, _, term)) = wait {
@@ -272,7 +275,7 @@ impl Shard {
         self.requests.answered(caller);
     }
 
-    /// Resumes all requests that were waiting for `over`.
+    /// Resumes all requests that were waiting for the event `over`, which has now happened.
     #[inline]
     pub(in crate::shard) fn resume_all(&mut self, over: Wait) {
         let mut queue = self.requests.waiting.take(over);
@@ -368,8 +371,8 @@ impl Shard {
                 continue;
             }
             let before = self.items.metering.admission.served_halves();
-            // Call `dispatch` instead of `run`. `run` could put a write behind the stalled writes, and the write would
-            // lose its chance to use this turn's budget.
+            // Call `dispatch` instead of `run`. `run` could queue a write behind the writes that wait for space, and
+            // the write would lose its chance to use this turn's CPU budget.
             let outcome = self.dispatch(caller, &payload, progress);
             self.apply_outcome(caller, Payload::Copied(payload), outcome);
             let halves = self.items.metering.admission.served_halves() - before;

@@ -1,5 +1,4 @@
-//! The shard's single table of blocked requests: what each one waits for, and what happens when the
-//! wait ends.
+//! The shard's single collection of blocked requests: what each request waits for, and what happens when its wait ends.
 //!
 //! ```text
 //!   Wait::Page(7)         ─► request ─► request       one queue per awaited event,
@@ -7,10 +6,10 @@
 //!   Wait::Chosen(group 3) ─► response ─► response
 //! ```
 //!
-//! A request that will run again keeps a copy of its payload, because the frame's bytes belong to
-//! the connection. Nodes and copies are reused, so a warm shard allocates nothing here.
-//! [`Waiting::can_queue`] enforces the limits. They include the requests in the [scheduler](crate::shard::scheduler)'s
-//! lanes, which are only counted here.
+//! A request that will run again keeps a copy of its payload, because the frame's bytes belong to the connection. The
+//! list nodes and the payload buffers are reused, so a shard allocates nothing here once they have grown.
+//! [`Waiting::can_queue`] enforces the limits on waiting requests. Those limits also cover the requests in the
+//! [scheduler](crate::shard::scheduler)'s lanes, which this module counts but does not store.
 //!
 //! **Rule (waiting writes).** Requests that wait for a split to finish (*at a fence*) have separate limits, so they
 //! cannot crowd out other requests. Such a wait can be long. A leader whose disk hangs cannot finish its split for as
@@ -37,7 +36,8 @@ use crate::shard::scheduler::{Class, Lane};
 
 /// The most requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
-/// The most requests that may wait for their turn.
+/// The most requests that may wait in the scheduler's lanes for their share of the CPU or of a router's connection
+/// (`Wait::Share`).
 const SHARING_MAX: usize = 32_768;
 /// The most requests that may wait for splits to finish.
 const FENCED_MAX: usize = 2_048;
@@ -45,7 +45,7 @@ const FENCED_MAX: usize = 2_048;
 const FENCED_BYTES_MAX: usize = 8 << 20;
 /// The most responses that may wait for their log entries to be chosen. At this number, the shard rejects new requests.
 pub(super) const CHOSEN_MAX: usize = 65_536;
-/// Bytes of payloads and partial responses that may be held, over all connections. Together with
+/// The most bytes of payloads and partial responses that waiting requests may hold, over all connections. Together with
 /// unsent responses, this is most of a shard's fixed memory.
 pub(super) const HELD_BYTES_MAX: usize = 32 << 20;
 /// Payload copies up to this size come from the pool.
@@ -56,14 +56,16 @@ const POOL_MAX: usize = 1_024;
 /// The event that a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::shard) enum Wait {
-    /// This lane's turn on a saturated shard, or on a router's connection.
+    /// The scheduler's next choice of this lane (the queue for one table and class of request). Lanes take turns while
+    /// the shard's CPU is saturated, or while a router's connection has a backlog of responses.
     Share(Lane),
     /// A page from the disk.
     Page(PageId),
     /// Space in the store, or the end of a change of members or leader. Handlers return this variant, and the shard
     /// converts it to [`Wait::Stalled`] when it queues the write.
     Space,
-    /// Space in the store, behind the earlier writes of this lane.
+    /// Space in the store. The write waits behind the earlier writes in this scheduler lane (the queue for one table
+    /// and class of request).
     Stalled(Lane),
     /// The end of this group's split, or the group's first election.
     Fence(GroupOrdinal),
@@ -83,8 +85,8 @@ pub(in crate::shard) enum Wait {
 }
 
 impl Wait {
-    /// Whether this is a wait in which clients' writes are stalled: for space in the store, or for a lagging index or
-    /// stream.
+    /// Whether this kind of wait stalls clients' writes, because the store lacks space or because an index or a stream
+    /// lags.
     pub(in crate::shard) fn is_client_stall(self) -> bool {
         matches!(self, Wait::Stalled(Lane { class: Class::Client, .. }))
     }
@@ -116,7 +118,7 @@ pub(in crate::shard) struct Request {
 /// The action to take when a request's wait ends.
 #[derive(Debug)]
 pub(in crate::shard) enum Then {
-    /// The request with this payload runs again.
+    /// The request runs again, with this copy of its payload and its saved progress, if any.
     Run(SendBuf, Option<Box<Progress>>),
     /// A write is acknowledged.
     Written,
@@ -128,7 +130,7 @@ pub(in crate::shard) enum Then {
     /// A BatchWrite gets its response, with one outcome for each write. The marks are log positions in other groups,
     /// which the response must also wait for.
     Batch(Vec<u16>, Vec<Mark>),
-    /// A response that depends on entries in flight is sent.
+    /// A response is sent that had to wait because it depends on another request's write, which was not chosen yet.
     Derived(Box<Derived>),
     /// The archiver gets this response to its command about a change feed.
     Feed(Box<FeedReply>),
@@ -138,14 +140,14 @@ pub(in crate::shard) enum Then {
     Transact(Box<(TransactReply, StepIndexUnits)>),
     /// An admin command gets this answer, in JSON.
     Admin(Vec<u8>),
-    /// The client gets the description of the table that was created or deleted.
+    /// The client that has created or deleted a table gets that table's description.
     Describe,
     /// The control plane takes its next step. No client is waiting.
     Step(Step),
 }
 
-/// A response that depends on an item that was still in flight. The request itself proposed
-/// nothing.
+/// A response that depends on an item whose last write was not chosen yet when the request read it. The request itself
+/// has proposed nothing.
 #[derive(Debug)]
 pub(in crate::shard) struct Derived {
     pub(in crate::shard) group: GroupOrdinal,
@@ -224,7 +226,7 @@ impl Counts {
 struct Node {
     wait: Wait,
     request: Option<Request>,
-    /// The index of the next node in the queue.
+    /// The index of the next list node in the same queue.
     next: u32,
 }
 
@@ -254,7 +256,8 @@ impl Queue {
     }
 }
 
-/// All queues. Those on the write path are found without hashing.
+/// The queues of waiting requests, one for each awaited event. The queues that every write passes through have fields
+/// of their own, so that finding them needs no hashing.
 #[derive(Debug, Default)]
 struct Queues {
     tickets: Queue,
@@ -310,7 +313,7 @@ impl Waiting {
         self.queues.others.keys().filter(|wait| matches!(wait, Wait::Page(_))).count()
     }
 
-    /// The awaited events that `pick` selects, sorted.
+    /// Applies `pick` to each event that has a queue in `others`. Returns the values that are not None, sorted.
     pub(super) fn awaited<T: Ord>(&self, pick: impl Fn(Wait) -> Option<T>) -> Vec<T> {
         let mut found: Vec<T> = self.queues.others.keys().copied().filter_map(pick).collect();
         found.sort_unstable();
@@ -336,8 +339,9 @@ impl Waiting {
         self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
     }
 
-    /// Whether one more write from a router may wait behind `ahead` in its lane. The rest of the limits is reserved for
-    /// other tables, and for the results of reads.
+    /// Whether one more write from a router may wait, given that `ahead` requests already wait in its scheduler lane.
+    /// The first write of a lane always may. Further writes may use only a part of the limits on the number and the
+    /// memory of waiting requests. The rest is reserved for other tables, and for the results of reads.
     pub(super) fn may_stall_routed(&self, ahead: usize) -> bool {
         let Counts { space, held_bytes, .. } = self.counts;
         ahead == 0 || space.max(ahead) < STALLED_MAX / 2 && held_bytes < HELD_BYTES_MAX / 8 * 3
@@ -367,7 +371,8 @@ impl Waiting {
         self.counts.held_bytes + bytes.min(HELD_BYTES_MAX / 4) < HELD_BYTES_MAX / 2
     }
 
-    /// Removes the next request that waits for a turn, from the first table that has one.
+    /// Removes the next request that has yielded because a turn's CPU budget was spent (`Wait::Turn`). The request
+    /// comes from the first table in the round-robin order that has one.
     pub(super) fn pop_turn(&mut self) -> Option<Request> {
         loop {
             let wait = Wait::Turn(*self.queues.turns.front()?);
@@ -380,13 +385,14 @@ impl Waiting {
         }
     }
 
-    /// Puts the table that was served last behind the others.
+    /// Moves the table that was served last to the end of the round-robin order of `Wait::Turn` requests.
     pub(super) fn rotate_turns(&mut self) {
         let turns = &mut self.queues.turns;
         turns.rotate_left(turns.len().min(1));
     }
 
-    /// Counts a request that begins to wait.
+    /// Adds a request that begins to wait, and the memory that it holds, to the counts that the limits are checked
+    /// against.
     #[inline(always)]
     pub(in crate::shard) fn count(&mut self, wait: Wait, request: &Request) {
         let (count, bytes) = self.counts.of(wait);
@@ -394,7 +400,7 @@ impl Waiting {
         *bytes += request.then.bytes();
     }
 
-    /// Ends the wait of a request that was counted.
+    /// Reverses `count` when a request's wait ends, and records the end of the wait in the request's timing.
     #[inline(always)]
     pub(in crate::shard) fn uncount(&mut self, wait: Wait, request: &mut Request) {
         request.caller.end_wait(wait.stage(), self.now);
@@ -469,12 +475,13 @@ impl Waiting {
         }
     }
 
-    /// Takes every request.
+    /// Removes and returns all waiting requests.
     pub(in crate::shard) fn drain(&mut self) -> impl Iterator<Item = Request> + use<> {
         std::mem::take(self).nodes.into_iter().filter_map(|node| node.request)
     }
 
-    /// Copies a payload so that it outlives its frame.
+    /// Copies `prefix` and then `payload` into a buffer, so that a waiting request can keep them after its frame is
+    /// gone.
     pub(in crate::shard) fn copy(&mut self, prefix: &[u8], payload: &[u8]) -> SendBuf {
         let bytes = prefix.len() + payload.len();
         let mut copy = match self.pool.pop() {

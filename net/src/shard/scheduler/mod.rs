@@ -7,8 +7,9 @@
 //!                     └─► throttle, with the bottleneck and a rate for the router
 //! ```
 //!
-//! A request runs at once if there is space. Otherwise it waits in the [`Lane`] of its table and [`Class`]. A backlog
-//! that drains makes space, so writes follow the rate of the slowest resource.
+//! A request runs at once if the resources that it needs have spare capacity. Otherwise it waits in a [`Lane`], the
+//! queue for its table and [`Class`]. A resource has spare capacity again when its backlog shrinks, so writes proceed
+//! at the rate of the slowest resource.
 //!
 //! | module | job |
 //! |---|---|
@@ -16,7 +17,7 @@
 //! | [`run`] | connects it to the shard |
 //! | [`elastic`] | limits background work to the slack, and a minimum |
 //!
-//! Followers' appends, the system group and trims do not pass through here.
+//! The scheduler does not handle the entries that followers append, the system group's writes, or trims of change logs.
 //!
 //! **Rule (refused writes).** A write is refused only before it has had any effect.
 
@@ -36,7 +37,7 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::{message, table_named};
 
-/// The kinds of requests that have separate lanes.
+/// The classes of requests. The scheduler keeps a separate queue (lane) for each class and table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Class {
     /// Writes that the shard owes because of writes that it has already acknowledged: rows of indexes and streams,
@@ -49,11 +50,13 @@ pub(super) enum Class {
     Client,
     /// Reads.
     Read,
-    /// Reads that wait until the router at this connection slot has taken earlier responses.
+    /// Reads that wait until a router has read the earlier responses on its connection. The number is that connection's
+    /// slot.
     Replies(u32),
 }
 
-/// A queue of requests that wait for space or for their turn.
+/// Identifies one of the scheduler's queues, which holds the waiting requests of one class for one tenant. A *tenant*
+/// is a table together with its indexes and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Lane {
     pub(super) tenant: Tenant,
@@ -79,7 +82,9 @@ impl Class {
         }
     }
 
-    /// Lanes of a lower rank go first. Elastic work may, because its supply is only the slack and its minimum.
+    /// The class's priority: lanes with a lower rank are served first. Background (`Elastic`) work can safely rank
+    /// before clients' requests, because it is limited separately, to the shard's spare capacity plus a guaranteed
+    /// minimum.
     fn rank(self) -> usize {
         match self {
             Class::Owed => 0,
@@ -125,7 +130,7 @@ impl Lane {
         Lane { tenant, class: Class::of(caller.kind, payload) }
     }
 
-    /// The lane in which the same table's reads wait for the caller's connection.
+    /// The lane in which reads of this lane's table wait while the caller's connection has a backlog of responses.
     pub(super) fn of_replies(self, caller: Caller) -> Lane {
         Lane { class: Class::Replies(caller.conn.slot), ..self }
     }

@@ -30,10 +30,10 @@ pub use differences::Difference;
 pub use recipe::Recipe;
 pub(crate) use scan::{Piece, Scan, Scanned, Seen, sort_base};
 
-/// The first and the last hash of a whole table's keys.
+/// The lowest and the highest key hash, as an inclusive range that covers a whole table.
 pub const ALL_HASHES: (u64, u64) = (0, u64::MAX);
 
-/// A table at one time, ready to be read any number of times.
+/// A table's items as of one point in time, prepared from the archive so that they can be read any number of times.
 pub struct Replay {
     source: Source,
     totals: Totals,
@@ -132,7 +132,8 @@ impl Source {
     }
 }
 
-/// A stream of items in key order. After an error, open another one after the last key received.
+/// A stream of items in key order. After an error, the caller should open a new stream that starts after the last key
+/// received.
 pub struct Items {
     snapshot: Reader,
     writes: Merger,
@@ -141,9 +142,10 @@ pub struct Items {
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
     batch_bytes: usize,
-    /// Whether the stream yields what clients read, instead of the stored values.
+    /// Whether the stream yields items as clients see them. If false, it yields the values as replicas store them,
+    /// which for a global table include versions and tombstones.
     is_plain: bool,
-    /// The totals of the stored values so far.
+    /// The count, size and digest of the values read so far, in the form in which replicas store them.
     totals: Totals,
     pub(crate) plain_totals: Totals,
 }
@@ -187,7 +189,7 @@ impl Items {
         Ok(Some(batch).filter(|batch| !batch.bytes().is_empty()))
     }
 
-    /// The totals of the items that this stream has yielded.
+    /// The count, size and digest of the items that this stream has yielded.
     #[must_use]
     pub fn totals(&self) -> Totals {
         if self.is_plain { self.plain_totals } else { self.totals }
@@ -240,7 +242,8 @@ impl Items {
         Ok(written_micros)
     }
 
-    /// The totals of the items that the stream has read from its starting state, before later writes are merged in.
+    /// The count, size and digest of the items that the stream has read so far from its snapshot, before later writes
+    /// are merged in.
     #[must_use]
     pub fn snapshot_totals(&self) -> Totals {
         self.snapshot.taken

@@ -18,12 +18,13 @@ use crate::cli::connection::Connection;
 /// the period, so a mistyped duration must not leave them like that for months.
 const SECONDS_MAX: u32 = 7 * 86_400;
 
-/// Parses `--for`. The unit is required.
+/// Parses the duration given to `--for` into seconds. The text must include a unit.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     crate::common::parse_seconds(text, SECONDS_MAX)
 }
 
-/// Announces maintenance for this many seconds. 0 ends it.
+/// Tells the cluster that the node `name` is in maintenance for the next `seconds` seconds. A value of 0 ends the
+/// node's maintenance.
 pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, connection)?;
     require("maintenance requires", ClusterVersion::MAINTENANCE, list.version, FINISH_UPGRADE)?;
@@ -40,7 +41,8 @@ pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Res
     Ok(())
 }
 
-/// The nodes in maintenance. Empty if the system group has no reachable leader: `admin nodes` must work then, too.
+/// The nodes that are in maintenance. If the system group has no reachable leader, the result is empty instead of an
+/// error, because `admin nodes` must still work in that case.
 pub(super) fn announced(known: &NodeDescription, list: &Topology) -> Vec<MaintenanceStatus> {
     let leader = known.system_leader.filter(|leader| {
         list.version >= ClusterVersion::MAINTENANCE && !known.missed.contains(leader)

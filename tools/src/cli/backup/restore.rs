@@ -118,7 +118,8 @@ async fn restore(
         false => " and verified",
     };
     let advise = |mut error: BackupError| {
-        // Another process has taken over the restore, and may have completed it. So do not add the advice to resume it.
+        // `TableInUse` means that another process has taken over the restore, and may have completed it. So do not add
+        // the advice to resume the restore.
         if error.fault == BackupFault::TableInUse {
             return error;
         }
@@ -194,7 +195,7 @@ async fn unfinished_job(cluster: &SystemClient, name: &str) -> Result<Option<Job
     Err(Failure::new(Exit::Usage, format!("table {name} exists{origin}; choose another name")))
 }
 
-/// Prints how to give the new table `to` its source's TTL, if the source has one.
+/// If the restored table's source has a TTL setting, prints how to enable the same TTL on the new table `to`.
 pub(super) fn note_ttl(source: &Definition, to: &str) {
     if let Some(attribute) = &source.settings.features.ttl_attribute {
         console::note(&format!(

@@ -12,8 +12,9 @@ use crate::cluster::archive::protocol::{Hold, HoldCommand};
 use crate::cluster::items::{HOLDS_KEY, json_item};
 use crate::cluster::{Archiving, Catalog, Context};
 
-/// The size up to which new holds may fill the system group's item that stores all holds. The remaining space is
-/// reserved, because each hold grows when its `secured_micros` is set.
+/// The size up to which new holds may fill the system group's item that stores all holds. (A *hold* keeps a table from
+/// being deleted while a backup or an export needs it.) The rest of the item is reserved, because each hold grows when
+/// its `secured_micros` is set.
 const ADDED_BYTES_MAX: usize = 256 << 10;
 
 /// All holds, oldest first. A hold keeps a table from being deleted while a backup or an export needs it.
@@ -26,7 +27,8 @@ pub(crate) struct Holds {
 }
 
 impl Archiving {
-    /// Executes a command about holds, and returns the holds that it lists or adds.
+    /// Executes a command that lists, adds, secures or releases holds. A *hold* keeps a table from being deleted while
+    /// a backup or an export needs it. Returns the holds that the command lists or adds.
     pub fn hold_command(
         &mut self,
         context: &mut Context,

@@ -1,7 +1,7 @@
 //! The system group's state for the cluster's archive: the stored item with the archive's settings and claims, and the
-//! polls of the nodes' archivers. A *claim* is a numbered marker that the cluster logs before it writes to its folder
-//! in the archive. If the folder contains a claim that the cluster does not know, a copy of the cluster is using the
-//! same folder. That situation is called a *fork*.
+//! reports of the nodes' archivers. An *archiver* is the service of a node that writes to the archive. A *claim* is a
+//! numbered marker that the cluster logs before it writes to its folder in the archive. If the folder contains a claim
+//! that the cluster does not know, a copy of the cluster is using the same folder. That situation is called a *fork*.
 
 mod holds;
 pub(crate) mod protocol;
@@ -34,8 +34,8 @@ const STAMP_ERROR_MICROS: u64 = 2_000_000;
 /// The age at which an archiver's report is outdated. Archivers report every second.
 const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
-/// The most nodes whose data directory ids are stored in the archive's item. The limit keeps the item small, because
-/// the whole item is logged again for every claim.
+/// The most nodes whose data directory ids are stored in the system group's item about the archive. The limit keeps the
+/// item small, because the whole item is logged again each time that the cluster claims its archive folder.
 const DIRECTORIES_MAX: usize = 16;
 /// The most tables whose restorable times are stored. All the times must fit in one item of the system group.
 const ARCHIVED_MAX: usize = 10_000;
@@ -60,7 +60,8 @@ pub struct Archiving {
     pub board: Board,
     /// Each archiver's last report and its time of arrival, by node id.
     pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
-    /// Whether a node has shown, in this leader's term, that the cluster's files are not a copy.
+    /// Whether the cluster is known to run on its original files, and not on a copy of them. Each new leader of the
+    /// system group starts with false, until the nodes' reports have ruled out a copy.
     is_original: bool,
     /// A random number that identifies this leader's term.
     token: u64,
@@ -75,7 +76,7 @@ impl Archiving {
         Archiving { token, ..Archiving::default() }
     }
 
-    /// The node's report, unless it is outdated.
+    /// The last report of the archiver on `node`. None if there is no report, or if the report is outdated.
     pub(super) fn recent(&self, node: &[u8; 16], now: Nanos) -> Option<&ArchiverReport> {
         let (at, report) = self.reports.get(node)?;
         (now.since(*at) < REPORT_AGE_NANOS_MAX).then_some(report)
@@ -139,15 +140,16 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Whether the leader has yet to rule out that the cluster runs on copied files. If so, the cluster makes no claim
-    /// on its archive folder until [`Archiving::check_directories`] has decided.
+    /// Whether the leader has yet to rule out that the cluster runs on copied files. If so, the cluster does not claim
+    /// its archive folder for writing until [`Archiving::check_directories`] has decided.
     pub fn may_be_copy(&self) -> bool {
         !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
     }
 
-    /// Marks an archive folder that the cluster left in a fork as adopted. Adoption is an operator's confirmation that
-    /// no other cluster needs the folder, so this cluster lets its contents expire. Fails if the cluster has not left
-    /// that folder.
+    /// Marks a former archive folder of this cluster as adopted. The cluster left that folder when it detected that a
+    /// copy of the cluster might use the folder too. Adoption is an operator's confirmation that no other cluster needs
+    /// the folder, so this cluster lets the folder's contents expire. Fails if the folder is not one that the cluster
+    /// has left.
     pub fn adopt_folder(
         &mut self,
         context: &mut Context,
@@ -194,9 +196,9 @@ impl Archiving {
         self.store(context, ClusterArchive { is_on: true, settings, ..archive })
     }
 
-    /// Updates the stored record of the tables' restorable times, and returns all its entries. A change with the value
-    /// None removes its entry. Does nothing and returns no entries if the cluster has left the archive folder
-    /// `cluster_id`, or if the cluster version is too old.
+    /// Updates the stored record of the times to which the archive can restore each table, and returns all entries of
+    /// that record. An entry of `changes` with the value None removes the stored entry. Does nothing and returns no
+    /// entries if `cluster_id` no longer names the cluster's archive folder, or if the cluster version is too old.
     pub fn remember(
         &mut self,
         context: &mut Context,
@@ -238,9 +240,9 @@ impl Archiving {
         Ok(())
     }
 
-    /// Prepares the next claim on the archive folder, without storing it. Returns the archive's state with the new
-    /// claim, and the key and the encoded item that store that state. None if the cluster has left the folder
-    /// `cluster_id`.
+    /// Prepares the next *claim*, which is a numbered marker that the cluster logs before it writes to its archive
+    /// folder. This function does not store the claim. Returns the archive's state with the new claim, and the key and
+    /// the encoded item that store that state. None if `cluster_id` no longer names the cluster's archive folder.
     ///
     /// The shard proposes the item directly, instead of adding it to the queue of writes, so that table requests never
     /// wait behind claims. The shard then calls [`Archiving::claimed`].
@@ -258,7 +260,8 @@ impl Archiving {
         Some((archive, key, item))
     }
 
-    /// Adopts the result of [`Archiving::next_claim`], after the shard has proposed its item.
+    /// Makes the state that [`Archiving::next_claim`] has returned the current one. The shard calls this function after
+    /// it has proposed the item that stores that state.
     pub fn claimed(&mut self, archive: ClusterArchive) {
         self.stored = Some(archive);
     }
@@ -294,8 +297,8 @@ impl Archiving {
     }
 
     /// Returns one page of table definitions, starting after the table id `after`. Every node keeps a copy of the
-    /// definitions for `forebay recover`. A table that has not changed since the generation `known` is listed only by
-    /// its id.
+    /// definitions for `forebay recover`. `known` identifies the version of the definitions that the requesting node
+    /// already has. A table that has not changed since that version is listed only by its id.
     pub fn definitions(&self, catalog: &Catalog, known: Generation, after: u64) -> DefinitionsPage {
         let (mut page, mut bytes, mut after) = (Vec::new(), 0, TableId(after));
         while bytes < PAGE_BYTES

@@ -23,8 +23,9 @@ pub fn mark_closed(description: Item, is_closed: bool) -> Item {
 }
 
 impl Catalog {
-    /// Whether the table's new members are created [`CLOSED`] to clients. They are if the table is being restored, and
-    /// if the cluster version ensures that every possible leader of the system group can open them again.
+    /// Whether the table's new members are created [`CLOSED`] to clients. That is the case while the table is being
+    /// restored, but only from a certain cluster version on. At older versions, the system group could get a leader
+    /// whose release cannot open the members again.
     pub fn closes_members(&self, context: &Context, id: TableId) -> bool {
         self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
     }
@@ -65,7 +66,8 @@ impl SystemState {
         let TableSettings { revision, features, feature_state, .. } = &mut table.settings;
         *revision += 1;
         if then.is_some() {
-            // A table created by release 9d1ece1 has its source's TTL, which could delete the restored items.
+            // Turn TTL off before the table opens. If release 9d1ece1 began the restore, the table has inherited its
+            // source's TTL setting, and expiry could delete the restored items.
             features.ttl_attribute = None;
             feature_state.follow(&Features::default(), features, now_micros);
         }

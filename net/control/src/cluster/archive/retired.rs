@@ -36,7 +36,8 @@ const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 /// How long a deleted table may keep its space on full disks, while it waits for the archive to get its last writes.
 const FULL_WAIT_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
-/// The DELETING tables whose partitions the archive or transactions still need.
+/// The tables in the status DELETING whose partitions must still stay, because the archive or transactions still need
+/// them.
 #[derive(Debug, Default)]
 pub struct Lingering {
     pub(in crate::cluster) unflushed: BTreeMap<TableId, Unflushed>,
@@ -72,7 +73,8 @@ impl Archiving {
 }
 
 impl Lingering {
-    /// Whether a deleted table that is not in the sorted list `known` waits for the archive.
+    /// Whether any deleted table, apart from those in `known`, waits for the archive to get its last writes. `known` is
+    /// a sorted list of table ids.
     pub fn has_other_deletion(&self, known: &[u64]) -> bool {
         self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
     }
@@ -112,9 +114,9 @@ impl SystemState {
         }
     }
 
-    /// Stores that the table no longer waits for the archive. The table's partitions are dropped once that write is
-    /// chosen. In the opposite order, the next leader could wait for the archive to read partitions that no longer
-    /// exist.
+    /// Records in the deleted table's item that the table no longer waits for the archive. The table's partitions are
+    /// dropped only after that write is chosen. If they were dropped first, the next leader could wait for the archive
+    /// to read partitions that no longer exist.
     pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
         let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
@@ -199,8 +201,8 @@ impl SystemState {
         let open = holders().filter(|peer| !self.lingering.unflushed[&id].closed.contains(peer));
         let (nodes, open) =
             (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
-        // The confirmation of one node may be missing. Each group of that node has a member on another node, which has
-        // confirmed that the entry that closes the partition is chosen.
+        // It is enough if all nodes but one have confirmed. Each group on the remaining node also has a member on
+        // another node. That member has confirmed that the log entry which closes the partition is chosen.
         if open.len() > usize::from(nodes.len() > 1) {
             return;
         }

@@ -26,32 +26,34 @@ use crate::cluster::placement::MEMBERS_WANTED;
 
 /// The most leader transfers that one balancing pass begins.
 const LEADS_AT_ONCE: usize = 8;
-/// Once a balancing pass has moved a leader with more than 1/`LEAD_PART` of its shard's leader load, no further leader
-/// leaves that shard in the same pass. The reason is that a table's capacity is divided among the shards, and takes up
-/// to a second to follow the traffic. A shard that lost most of its traffic at once would keep capacity that it cannot
-/// use.
+/// The divisor that defines a busy leader. A shard's *leader load* is the traffic of all groups that it leads. Once a
+/// balancing pass has moved a leader with more than 1/`LEAD_PART` of that load, no further leader leaves the shard in
+/// the same pass. The reason is that a table's capacity is divided among the shards, and takes up to a second to follow
+/// the traffic. A shard that lost most of its traffic at once would keep capacity that it cannot use.
 const LEAD_PART: u64 = 10;
 /// The interval between the balancing passes that move leaders. Within this time, each requested transfer has been
 /// reported or has failed.
 const LEADS_NANOS: u64 = Nanos::PER_SECOND;
-/// How long a group is exempt from further leader transfers after one was requested, unless its node is draining.
+/// How long the balancer waits after requesting a group's leader transfer before it requests another one for that
+/// group. If the leader's node is draining, the wait is only twice `LEADS_NANOS`.
 const LEAD_REST_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// The pause before a column of shards is examined again, after a balancing pass found nothing to move in it. A
-/// finished snapshot transfer ends the pause early.
+/// The pause before the balancer examines a column of shards again, after it found nothing to move there. (A *column*
+/// is a set of shards with corresponding numbers on all nodes.) A finished snapshot transfer ends the pause early.
 const REST_NANOS: u64 = Nanos::PER_SECOND;
 /// The most member moves that one balancing pass begins.
 pub(super) const MEMBERS_AT_ONCE: usize = 16;
-/// How many of the most loaded and of the least loaded shards are compared.
+/// How many of the most loaded shards, and how many of the least loaded shards, the balancer considers when it looks
+/// for a move.
 pub(super) const COMPARED: usize = 4;
 /// The number of groups after which the search for one move stops, provided that it has found a suitable group.
 pub(super) const EXAMINED_MAX: usize = 128;
 /// How long after moving a group off a shard the balancer refuses to move the group back to that shard.
 pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
-/// The capacity units a second below which a shard counts as idle.
+/// The traffic, in capacity units per second, below which a shard counts as idle.
 pub(super) const UNITS_MIN: u64 = 1000;
-/// A threshold for balancing by traffic. A member is not moved if its capacity units are below 1/`WORTH_PART` of the
-/// units that should leave its shard, and also of the units of the shard's busiest member. Moving so quiet a member
-/// would gain too little.
+/// The divisor that defines which members have too little traffic to be worth moving. When the balancer evens out
+/// traffic, it takes the smaller of two amounts: the capacity units that should leave the shard, and the units of the
+/// shard's busiest member. A member with less than 1/`WORTH_PART` of that amount is not moved.
 const WORTH_PART: u64 = 16;
 
 /// A move that the balancer has chosen.
@@ -65,7 +67,8 @@ pub(crate) enum Move {
         /// The new leader's shard.
         to: Peer,
     },
-    /// Adds a member on `to`, and removes the one on `from` once the new member has the state.
+    /// Moves a member of `group`: adds a new member on the shard `to`, and removes the member on the shard `from` once
+    /// the new member has the group's data.
     Member { group: GroupId, from: Peer, to: Peer },
 }
 
@@ -73,14 +76,14 @@ pub(crate) enum Move {
 pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
     pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
-    /// Whether the setting of preferred zones for leaders lets the balancer move the group's leadership from the first
-    /// zone to the second.
+    /// A function that tells whether the balancer may transfer a group's leadership from the first zone to the second.
+    /// The answer depends on the zones that the operator has set as preferred for leaders.
     pub(crate) may_lead: &'a dyn Fn(GroupId, Az, Az) -> bool,
-    /// Whether members and leaders are rebalanced. True if the setting is on, no replica is lost, and nothing has
-    /// changed for a while. Drains proceed even if this is false.
+    /// Whether members and leaders are rebalanced. True if automatic rebalancing is enabled, no replica is lost, and
+    /// the cluster has not changed for a while. Drains proceed even if this is false.
     pub balances: bool,
-    /// Whether a member that shares its zone with another member of its group may move to a zone without one. Always
-    /// true if `balances` is true.
+    /// Whether a member that shares its zone with another member of its group may move to a zone where the group has no
+    /// member. Always true if `balances` is true.
     pub(crate) spreads: bool,
 }
 
@@ -96,8 +99,8 @@ struct ShardView {
     /// Bytes and capacity units, indexed by [`BYTES`] and [`UNITS`].
     load: [u64; 2],
     lead_units: u64,
-    /// Whether no further leader may leave the shard in this balancing pass, because a busy one has just left: see
-    /// [`LEAD_PART`].
+    /// Whether the shard must keep its remaining leaders for the rest of this balancing pass, because a leader with
+    /// much traffic has just left it: see [`LEAD_PART`].
     keeps_leads: bool,
 }
 
@@ -132,8 +135,9 @@ pub(super) fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
 }
 
 impl Balance {
-    /// Runs one balancing pass, and appends the chosen moves. A pass first plans moves between shard numbers. If it
-    /// begins none, it examines the column of shards (see the parent module) that has been due the longest.
+    /// Runs one balancing pass, and appends the chosen moves to `moves`. The pass first plans the moves that take
+    /// members to shards with another shard number. If it begins no such move, it balances one column of shards (see
+    /// the parent module): the column whose examination is the most overdue.
     pub(crate) fn next(&mut self, now: Nanos, input: &PassInput<'_>, moves: &mut Vec<Move>) {
         self.begun.clear();
         self.renumber(
@@ -189,13 +193,14 @@ impl Balance {
             if self.begun.is_empty() { now + REST_NANOS } else { now };
     }
 
-    /// Whether every member that shares a zone with another member of its group, and that can move to a free zone, has
-    /// done so. Moves for balance wait until this is true.
+    /// Whether no member is waiting to move out of a zone that it shares with another member of its group. Members that
+    /// cannot move to another zone are ignored. Moves that only even out load wait until this is true.
     fn is_spread(&self) -> bool {
         self.crowded.is_empty() || self.columns.iter().all(|column| column.is_spread)
     }
 
-    /// Builds the move, and updates the loads of both shards.
+    /// Builds the member move that was found, and shifts the group's load from the source shard's view to the target
+    /// shard's view.
     fn begin(&mut self, views: &mut [ShardView], (group, from, to): Found) -> Move {
         self.begun.insert(group);
         for (of, weight) in weight(self.load(group)).into_iter().enumerate() {
@@ -230,8 +235,9 @@ impl Balance {
         shards.filter_map(view).collect()
     }
 
-    /// The zones that are balanced separately; None stands for all zones together. With exactly three zones, a group
-    /// has one member in each, so members never change their zone.
+    /// The zones whose shards are balanced separately. With exactly three zones, each group has one member in each
+    /// zone, so members never change their zone, and the result lists each zone. With any other number of zones, the
+    /// result is a single None, which stands for all zones together.
     fn zones_apart(&self, views: &[ShardView]) -> Vec<Option<Az>> {
         if self.zones != MEMBERS_WANTED {
             return vec![None];
@@ -275,8 +281,9 @@ impl Balance {
         Some((group, views[from].peer, views[to].peer))
     }
 
-    /// A group whose leadership should leave the shard `at`, and the index of its new leader's shard. `least` is the
-    /// lowest leader load of any shard.
+    /// Chooses a group whose leadership should leave the shard with the index `at`. Returns the group, and the index of
+    /// the new leader's shard. `least` is the lowest leader load (the traffic of the groups that a shard leads) of any
+    /// shard.
     fn lead_from(
         &self,
         views: &[ShardView],
@@ -332,7 +339,8 @@ impl Balance {
         for to in free {
             for &from in &drained {
                 let (here, there) = (views[from].peer, &views[to]);
-                // With three zones, a member stays in its zone, unless it shares that zone or zones may be shared.
+                // With three zones, a member normally stays in its zone. It may leave the zone only if it shares the
+                // zone with another member of its group, or if the zone rule allows two voters in one zone.
                 let is_abroad = self.zones == MEMBERS_WANTED && views[from].az != there.az;
                 if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
                     continue;
@@ -367,15 +375,16 @@ impl Balance {
         })
     }
 
-    /// Whether the group has no move in progress, and its member may move to `to`.
+    /// Whether the group's member on `from` may move to the shard `to`. The group must be healthy and have no other
+    /// move in progress, `to` must have the disk space, and the placement rules must allow the move.
     fn may_move(&self, id: GroupId, from: Peer, to: &ShardView) -> bool {
         let group = &self.groups[&id];
         let has_space = has_space(to.free_bytes, group.load.bytes);
         self.is_settled(id) && has_space && self.fits(id, group, from, to.peer)
     }
 
-    /// The next member to move from an overloaded shard to a lightly loaded one. Leader transfers and drains have
-    /// already been chosen.
+    /// The next member to move from an overloaded shard to a lightly loaded one. The balancing pass calls this function
+    /// after it has chosen its leader transfers and its moves for drains.
     fn next_balanced(&self, views: &[ShardView], zone: Option<Az>) -> Option<Found> {
         let is_in = |view: &ShardView| !view.drains && zone.is_none_or(|zone| zone == view.az);
         let all: Vec<usize> = (0..views.len()).filter(|at| is_in(&views[*at])).collect();
@@ -410,7 +419,8 @@ impl Balance {
         None
     }
 
-    /// The best member to move from an overloaded shard to another. `of` is the measure, [`BYTES`] or [`UNITS`].
+    /// Chooses the best member to move from the overloaded shard `from` to the shard `to`, and returns its group. `of`
+    /// selects the kind of load to even out: [`BYTES`] or [`UNITS`]. None if no member is worth moving.
     pub(super) fn member_for(
         &self,
         [(from, from_load), (to, to_load)]: [(Peer, [u64; 2]); 2],

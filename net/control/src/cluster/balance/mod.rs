@@ -59,8 +59,8 @@ pub(crate) use zones::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 const MEMBER_BYTES: u64 = 1 << 20;
 /// The free space below which a disk counts as full.
 const FULL_BYTES: u64 = 64 << 20;
-/// The capacity units that each leader adds to its shard's leader load on top of its group's traffic, so that idle
-/// leaders are spread over the shards too.
+/// The capacity units that each leader adds to its shard's load on top of its group's real traffic, when leaders are
+/// balanced. The addition makes the balancer spread idle leaders over the shards too.
 const LEAD_UNITS: u64 = 100;
 
 /// The number of load reports in the moving average. Leaders report at different moments, so with fewer reports a
@@ -72,13 +72,13 @@ const LOAD_MAX: u64 = 1 << 42;
 /// A group's size and traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// The size of the group's state.
+    /// The size of the group's data, in bytes.
     pub bytes: u64,
     /// Capacity units consumed in a second. A write unit counts as three read units.
     pub units: u64,
 }
 
-/// A candidate for removal from a group that has one member too many.
+/// A member that could be removed from a group that has one member too many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub peer: Peer,
@@ -98,7 +98,8 @@ struct Group {
     /// only if that member stays away. Disk space is reserved for a stand-in, although it may get no data for a long
     /// time.
     has_stand_in: bool,
-    /// Whether all members exist and are reachable. Only then may they move.
+    /// Whether all members of the group exist and are reachable. The balancer moves a member of the group only if this
+    /// is true.
     is_intact: bool,
     leader: Option<Peer>,
     load: Load,
@@ -122,7 +123,7 @@ struct Shard {
     units: u64,
     /// The shard's leader load: the capacity units of the groups that it leads, plus `LEAD_UNITS` for each of them.
     lead_units: u64,
-    /// The number of members that are receiving a snapshot.
+    /// The number of members on this shard that are receiving a snapshot.
     incoming: u32,
     /// The total size of the groups whose member on this shard has yet to receive its data.
     incoming_bytes: u64,
@@ -141,7 +142,8 @@ struct Node {
     exists: bool,
     /// Whether the node is being drained.
     drains: bool,
-    /// The number of shards that the node keeps. Members on its other shards must leave.
+    /// The number of shards that the node keeps. Shards with this number or a higher one are being drained, so their
+    /// members must leave.
     size: u16,
     shards: Vec<Shard>,
 }
@@ -153,12 +155,13 @@ struct Column {
     /// The earliest time for the column's next leader transfers. By then, the previous transfers will have been
     /// reported.
     leads_at: Nanos,
-    /// Whether the column's last balancing pass found no member that shares a zone with another member of its group,
-    /// and could move to a free zone.
+    /// True if no member in this column is waiting to move out of a zone that it shares with another member of its
+    /// group, according to the column's last balancing pass. Members that cannot move to another zone are ignored.
     is_spread: bool,
 }
 
-/// The sizes and loads of groups and shards, from which moves are chosen.
+/// The balancer. It tracks the sizes and the traffic of groups and shards, and chooses the moves of members and leaders
+/// from them.
 #[derive(Debug, Default)]
 pub struct Balance {
     /// The nodes, in the order of the node list.
@@ -168,16 +171,19 @@ pub struct Balance {
     zone_facts: ZoneFacts,
     zone_rule: ZoneRule,
     groups: BTreeMap<GroupId, Group>,
-    /// The groups with two members in one zone. Empty if the rule is [`ZoneRule::Any`].
+    /// The groups with two members in one zone. Empty under [`ZoneRule::Any`], because zones then do not restrict
+    /// placement.
     crowded: BTreeSet<GroupId>,
     /// The state of each column of shards (see the module's documentation). There are as many columns as the smallest
     /// node has shards.
     columns: Vec<Column>,
-    /// The groups with a requested leader transfer: the time of the request, and whether it is still pending.
+    /// The groups for which the balancer has recently requested a leader transfer. Each value is the time of the
+    /// request, and whether the transfer is still pending.
     asked: BTreeMap<GroupId, (Nanos, bool)>,
     /// The groups for which the current balancing pass has begun a member move.
     begun: BTreeSet<GroupId>,
-    /// Shards that rebalancing has moved a group from, and the time until which the group may not return.
+    /// The pairs of a group and a shard that rebalancing has moved the group's member away from. Each value is the time
+    /// until which the group may not return to that shard.
     left: BTreeMap<(GroupId, Peer), Nanos>,
     /// Whether the cluster version allows a group's members to move to shards with another shard number.
     pub(crate) changes_numbers: bool,
@@ -186,7 +192,8 @@ pub struct Balance {
 }
 
 impl Balance {
-    /// Sets each node's zone and the number of shards that it keeps, in list order. A removed node keeps none.
+    /// Sets the nodes. `nodes` yields, in the order of the node list, each node's zone and its number of shards that
+    /// are not being drained. That number is 0 for a removed node.
     pub fn set_nodes(&mut self, nodes: impl Iterator<Item = (Az, u16)>) {
         let (mut is_resized, mut has_new_zones) = (false, false);
         for (place, (az, shards)) in nodes.enumerate() {
@@ -260,7 +267,8 @@ impl Balance {
         }
     }
 
-    /// Records a group's reported load. Units are averaged, so that a short burst causes no move.
+    /// Records the load that a group's leader has reported. The capacity units enter a moving average, so that a short
+    /// burst of traffic causes no move.
     pub fn weigh(&mut self, id: GroupId, load: Load) {
         let Some(mut group) = self.leave(id) else { return };
         let load = Load { bytes: load.bytes.min(LOAD_MAX), units: load.units.min(LOAD_MAX) };
@@ -335,8 +343,9 @@ impl Balance {
         let newest = seats.iter().map(|seat| seat.number).max();
         let may_go = seats.iter().filter(|seat| !is_crowded || shares(seat));
         let rank = |seat: &&Seat| {
-            // Compare the shards without this group's own size. That size is counted on the shards that the previous
-            // choice kept, so including it would reverse that choice.
+            // Compare the shards without this group's own size. The balancer has counted that size only on the shards
+            // that an earlier call of this function chose to keep. Including the size would make those shards look
+            // fuller, and reverse the earlier choice.
             let bytes = self.shard(seat.peer).map_or(0, |shard| {
                 shard.bytes - shard.members.get(&id).map_or(0, |own| own.bytes + MEMBER_BYTES)
             });
@@ -392,7 +401,8 @@ impl Balance {
         places.filter(shares).max_by_key(bytes)
     }
 
-    /// Whether the group's member on `from` may be replaced by one on `to`.
+    /// Whether the placement rules allow the group's member on the shard `from` to be replaced by a member on the shard
+    /// `to`. The rules concern shard numbers, nodes, zones, and how full the disk in a shared zone may get.
     fn fits(&self, id: GroupId, group: &Group, from: Peer, to: Peer) -> bool {
         let stay = group.places().iter().filter(|place| **place != from);
         let has_right_number = if id == GroupId::SYSTEM {
@@ -409,7 +419,8 @@ impl Balance {
         has_right_number && self.fits_node(group, from, node_of(to)) && self.may_fill(id, from, to)
     }
 
-    /// Whether the group's member on `from` may be replaced by one on the node with the index `to`.
+    /// Whether the rules for nodes and zones allow the group's member on the shard `from` to be replaced by a member on
+    /// the node with the index `to`.
     fn fits_node(&self, group: &Group, from: Peer, to: usize) -> bool {
         self.fits_node_under(self.zone_rule, group, (from, true), to)
     }

@@ -37,7 +37,8 @@ impl Balance {
         peer.shard().0 < self.size(node_of(peer))
     }
 
-    /// Whether a healthy member may move to the shard.
+    /// Whether a healthy member may move to the shard. It may unless the shard or its node is being drained, or the
+    /// shard's disk is full.
     pub(crate) fn takes_members(&self, peer: Peer) -> bool {
         self.is_kept(peer) && !self.drains(node_of(peer)) && !self.is_full(peer)
     }
@@ -48,7 +49,8 @@ impl Balance {
     }
 
     /// Maps a group's shard number to a shard of the node with the index `place`. If the node has too few shards for
-    /// that number, the number wraps around within its column, as in the module's diagram.
+    /// that number, the number wraps around, as in the module's diagram. The result stays in the same column, which
+    /// means that it equals `number` modulo the smallest node's shard count.
     pub fn fold(&self, place: usize, number: u16) -> Peer {
         let (columns, column) = (self.column_count(), number % self.column_count());
         let rows = self.size(place).saturating_sub(column).div_ceil(columns).max(1);

@@ -35,7 +35,7 @@ pub enum Refusal {
          them (`forebay admin join`)"
     )]
     Down,
-    /// No other node is up in the node's zone.
+    /// No other node is up in the zone of the node to drain, and the other zones cannot take its members.
     #[error(
         "no other node is up in AZ {az}, and a group's members must be in different AZs: add a node there first \
          (`forebay admin join`)"
@@ -44,7 +44,7 @@ pub enum Refusal {
         /// The zone of the node to drain.
         az: u16,
     },
-    /// No other node may take one of the members.
+    /// The placement rules allow no other node to take one of the drained node's members.
     #[error(
         "no other node can take its member of group {group}: add a node (`forebay admin join`)"
     )]
@@ -71,7 +71,8 @@ pub enum Refusal {
         /// The group of the member that cannot move.
         group: GroupId,
     },
-    /// None of the node's remaining shards can take a member of its draining shards.
+    /// Some of a node's shards are to be drained, but none of the node's remaining shards can take one of their
+    /// members.
     #[error(
         "none of the remaining shards is up and has the free space for a second copy of group {group} ({bytes}): \
          start the node, free up disk space, or drain the whole node"
@@ -79,7 +80,7 @@ pub enum Refusal {
     Shard {
         /// The group of the member that cannot move.
         group: GroupId,
-        /// The size of the group's state.
+        /// The size of the group's data.
         bytes: ByteSize,
     },
     /// No other node has enough free space for one of the members.
@@ -90,7 +91,7 @@ pub enum Refusal {
     Room {
         /// The group of the member that cannot move.
         group: GroupId,
-        /// The size of the group's state.
+        /// The size of the group's data.
         bytes: ByteSize,
     },
 }
@@ -102,12 +103,14 @@ impl Balance {
         place: usize,
         is_alive: &dyn Fn(Peer) -> bool,
     ) -> Result<(), Refusal> {
-        // If the drain would also fail with all nodes up, that reason is reported instead of `Down`.
+        // If the check fails, repeat it as if all nodes were up. If it then passes, the nodes that are down are the
+        // cause, and the error is `Down`. Otherwise the second check's error is reported.
         self.check_drain_among(place, is_alive)
             .map_err(|_| self.check_drain_among(place, &|_| true).err().unwrap_or(Refusal::Down))
     }
 
-    /// Whether the node's remaining shards can take each member of its draining shards.
+    /// Checks that the remaining shards of the node with the index `place` can take the members of its draining shards.
+    /// The check passes if a live remaining shard has space for the largest of those members.
     pub fn check_shard_drain(
         &self,
         place: usize,
@@ -156,8 +159,8 @@ impl Balance {
             let here = shard_of(place, number as u16);
             for id in shard.members.keys() {
                 let group = &self.groups[id];
-                // Skip a group that already has a replacement for a member. Until its leader has reported, such a group
-                // lists both the old member and the replacement.
+                // Skip a group that already has a replacement for a member. Such a group lists both the old member and
+                // the replacement, until the group's leader has reported the new membership.
                 if group.places().len() > MEMBERS_WANTED {
                     continue;
                 }

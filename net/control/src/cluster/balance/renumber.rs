@@ -24,7 +24,8 @@ use super::choose::{
 };
 use super::{Balance, Move, PassInput, node_of, shard_of};
 
-/// The interval between two planning passes. Each pass compares the shards of one node.
+/// The interval between two planning passes for moves between shard numbers. Each pass compares the loads of the shards
+/// of one node.
 const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// The most groups that may be moving to another shard number at a time.
 const TARGETS_MAX: usize = 256;
@@ -34,7 +35,7 @@ const TARGETS_MAX: usize = 256;
 pub(super) struct Renumbering {
     /// The shard number to which each group is moving.
     targets: BTreeMap<GroupId, u16>,
-    /// Groups whose renumbering is postponed, and until when.
+    /// The groups that may not move to another shard number yet, each with the time until which it must wait.
     postponed: BTreeMap<GroupId, Nanos>,
     plan_at: Nanos,
     next_node: usize,
@@ -47,12 +48,13 @@ struct Outlook<'a> {
     means: [u64; 2],
     /// The expected bytes and capacity units of the shards that gain or lose members.
     loads: BTreeMap<Peer, [u64; 2]>,
-    /// The shards that gain a member.
+    /// The shards that a planned move gives a new member. No further move is planned to these shards.
     reserved: BTreeSet<Peer>,
 }
 
 impl Balance {
-    /// Cancels a group's renumbering until the given time, because a shard has declined its new member.
+    /// Cancels a group's move to another shard number, and prevents a new attempt before `until`. Called when a shard
+    /// has declined to create the group's new member.
     pub(crate) fn postpone(&mut self, id: GroupId, until: Nanos) {
         self.renumbering.targets.remove(&id);
         self.renumbering.postponed.insert(id, until);
@@ -75,7 +77,7 @@ impl Balance {
             && !self.renumbering.postponed.contains_key(&id)
     }
 
-    /// Appends the next moves between shard numbers.
+    /// Plans the next moves that take members to shards with another shard number, and appends them to `moves`.
     pub(super) fn renumber(&mut self, now: Nanos, input: &PassInput<'_>, moves: &mut Vec<Move>) {
         if !self.changes_numbers || now < self.renumbering.plan_at {
             return;
@@ -105,7 +107,8 @@ impl Balance {
         }
     }
 
-    /// The member moves, as (from, to), that bring the group to this shard number.
+    /// The member moves, each as (source shard, target shard), that bring all members of the group to the shard number
+    /// `number`.
     fn steps(&self, id: GroupId, number: u16) -> impl Iterator<Item = (Peer, Peer)> {
         let places = self.groups[&id].places().iter();
         places.map(move |from| (*from, self.fold(node_of(*from), number))).filter(|it| it.0 != it.1)
@@ -157,8 +160,9 @@ impl Balance {
         gains.sum()
     }
 
-    /// Moves one member off each draining shard. On a draining node, a member is skipped if a shard of the same column
-    /// on another node can take it, because the `choose` module makes those moves.
+    /// Chooses a move for one member of each draining shard. If a whole node is draining, this function skips a member
+    /// that a shard of the same column (see the parent module) on another node can take. The `choose` module makes
+    /// those moves.
     fn evacuate(&mut self, outlook: &mut Outlook<'_>, moves: &mut Vec<Move>) {
         for place in 0..self.nodes.len() {
             let node = &self.nodes[place];
@@ -198,7 +202,8 @@ impl Balance {
         nodes.filter_map(best).filter(|to| self.may_fill(id, from, *to)).min_by_key(rank)
     }
 
-    /// Chooses a target shard number for some misaligned groups: one that a member of the group already has.
+    /// Chooses a target shard number for some of the groups whose members are not aligned (see the parent module). The
+    /// target is always a shard number that one of the group's members already has.
     fn align(&mut self, outlook: &mut Outlook<'_>) {
         let mut rest = self.misaligned.range(self.renumbering.next_misaligned..).copied();
         let some = Vec::from_iter(rest.by_ref().take(EXAMINED_MAX));

@@ -36,19 +36,22 @@ impl ZoneRule {
     }
 }
 
-/// The inputs of the [`ZoneRule`], apart from the nodes and their drains.
+/// The facts from which the [`ZoneRule`] is computed, apart from the list of nodes and which of them are draining.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ZoneFacts {
     /// Whether zones restrict placement even if the node list has only two zones. They do in a cluster that has had
     /// three zones.
     pub(crate) spreads: bool,
-    /// Whether the setting and the cluster version allow two voters in one zone.
+    /// Whether two voters of a group may share a zone when fewer than three zones are usable. Both the setting
+    /// `share_zones` and the cluster version must allow that.
     pub(crate) may_share: bool,
-    /// The indexes of the nodes that have been unusable for the rebuild delay.
+    /// The indexes of the nodes that have been unusable for longer than the delay before their replicas are rebuilt
+    /// (`rebuild_after_seconds`).
     pub(crate) lost_nodes: BTreeSet<usize>,
 }
 
-/// The free bytes that replicas in a shared zone must leave on a disk of this size.
+/// The bytes that must stay free on a disk of this size after a replica is placed there, if the replica shares a zone
+/// with another member of its group.
 pub(super) fn reserve_bytes(drive_bytes: Option<u64>) -> u64 {
     drive_bytes.unwrap_or(0) / 100 * (100 - FILL_PERCENT_MAX)
 }
@@ -93,7 +96,8 @@ impl Balance {
         usable.map(|(_, node)| node.az).collect()
     }
 
-    /// The zones of the node list whose nodes are all draining, or have been unusable for the rebuild delay.
+    /// The zones in which every node is draining, or has been unusable for longer than the delay before its replicas
+    /// are rebuilt (`rebuild_after_seconds`).
     pub fn lost_zones(&self) -> BTreeSet<Az> {
         let usable = self.usable_zones(None);
         let listed = self.nodes.iter().filter(|node| node.exists).map(|node| node.az);

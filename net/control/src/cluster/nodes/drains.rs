@@ -1,7 +1,8 @@
 //! The nodes that operators have asked to drain. The set is stored as an item of the system group, so a drain survives
 //! a change of that group's leader. A drain continues whether the node is up or down.
 //!
-//! [Rebalancing](crate::cluster::balance) moves the members off these nodes, and new partitions are placed elsewhere.
+//! [Rebalancing](crate::cluster::balance) moves the members off the draining nodes, and new partitions are placed on
+//! other nodes.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ impl Drains {
         drains.map(|(place, _)| place)
     }
 
-    /// Passes the draining nodes to placement, after they or the node list have changed.
+    /// Tells `placement` which nodes are draining. It is called after the set of draining nodes or the node list has
+    /// changed.
     pub fn apply(&self, context: &Context, placement: &mut Placement) {
         let places: BTreeSet<usize> = self.places(context).collect();
         placement.set_drains(&places);

@@ -28,7 +28,7 @@ const TABLES_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leadership {
-    /// The number of changes so far.
+    /// The number of times that these settings have been changed.
     pub revision: u64,
     /// The duration of the leases that shards grant to leaders.
     pub lease_millis: u32,
@@ -101,7 +101,8 @@ impl Leadership {
         Leadership { longest_lease_millis, ..self.max(other).clone() }
     }
 
-    /// Resolves the leading zones from table names to table ids. Indexes and streams get their base table's zones.
+    /// Returns the preferred zones for leaders, with each table's override keyed by table id instead of by name. The
+    /// derived tables that hold indexes and streams get the zones of their base table.
     fn resolve(&self, catalog: &Catalog) -> LeadingZones {
         let azs = |zones: &[u16]| Vec::from_iter(zones.iter().copied().map(Az));
         let has_zones = !self.zones.is_empty() || !self.tables.is_empty();
@@ -177,8 +178,8 @@ impl Topology {
 }
 
 impl Catalog {
-    /// Checks that an operator may set preferred zones for the leaders of this table: the table must exist, and must
-    /// not be a derived table or the canary's table.
+    /// Checks that an operator may set preferred zones for the leaders of this table. The table must exist. It must not
+    /// be a derived table, or the table of the canary, which is the cluster's availability probe.
     pub fn check_has_own_leaders(&self, name: &str) -> Result<(), String> {
         let table = self.named(name).ok_or_else(|| format!("there is no table {name}"))?;
         let is_derived = self.settings(table.id).is_some_and(|it| it.derived.is_some());

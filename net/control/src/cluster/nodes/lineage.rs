@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Topology;
 
-/// A cluster's alias and the clusters that it has replaced. This part of the node list is fixed when the cluster is
-/// created or recovered. Since cluster version 15.
+/// A cluster's alias, which is a second id from its founding nodes' configuration, and the earlier clusters that it has
+/// replaced. This part of the node list is fixed when the cluster is created or recovered. Since cluster version 15.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
@@ -19,7 +19,7 @@ pub struct Lineage {
     /// The ids of the clusters that `forebay recover --replace` has superseded. If the first of these clusters was
     /// created from a standalone node, that node's id is listed too.
     pub predecessors: Vec<ClusterId>,
-    /// The HOST:PORT of the superseded clusters' nodes, which must stop if they return.
+    /// The HOST:PORT of each node of the superseded clusters. Such a node must stop if it ever runs again.
     pub former: BTreeSet<String>,
 }
 

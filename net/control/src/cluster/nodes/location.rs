@@ -1,8 +1,8 @@
 //! A node's host name and its changes of address, as the node list records them from cluster version 15 on.
 //!
-//! A node updates its own address in the list, without the system group's leader. That leader may change the rest of
-//! the node's entry at the same time. So the address has a version counter of its own, and a merge of the two lists
-//! keeps both changes.
+//! A node updates its own address in its copy of the node list, without the system group's leader. That leader may
+//! change the rest of the node's entry in another copy at the same time. So the address has a version counter of its
+//! own, and a merge of the two copies keeps both changes.
 
 use std::net::SocketAddr;
 
@@ -20,10 +20,10 @@ pub struct Location {
     pub serial: u32,
     /// The node's host name, without a port.
     pub host: Option<String>,
-    /// Whether the node's certificate contained that host name.
+    /// Whether the node's certificate contained the host name in `host`.
     pub is_certified: bool,
-    /// The node's previous client address. If two nodes have swapped their addresses, the other node now listens at
-    /// this one.
+    /// The node's previous client address. If this node has swapped addresses with another node, that other node now
+    /// listens at this address.
     pub previous: Option<SocketAddr>,
 }
 
@@ -66,7 +66,7 @@ impl TopologyNode {
         TopologyNode { native, peer, ..self.clone() }
     }
 
-    /// Whether the first shards of both entries have the same addresses.
+    /// Whether shard 0 has the same client address and the same peer address in this entry as in `other`.
     #[must_use]
     pub fn begins_where(&self, other: &TopologyNode) -> bool {
         (self.native.first(), self.peer.first()) == (other.native.first(), other.peer.first())
@@ -123,7 +123,7 @@ impl Topology {
     /// Another node may still be listed at these addresses, because nodes can swap addresses.
     ///
     /// # Errors
-    /// The node was removed, or other nodes cannot reach such addresses.
+    /// Fails if the node was removed, or if other nodes could not connect to the new addresses.
     pub fn relocated(&self, node: &TopologyNode) -> Result<Topology, TopologyError> {
         assert!(self.has_locations(), "the caller checks the version");
         let gone = TopologyError::Gone { node_id: u128::from_be_bytes(node.node_id) };

@@ -20,7 +20,8 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    /// Passes the end times to placement, after they or the node list have changed.
+    /// Tells `placement` when each node's maintenance ends. It is called after those end times or the node list have
+    /// changed.
     pub fn apply(&self, context: &Context, placement: &mut Placement) {
         let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
         let until = nodes.filter(|(_, node)| !node.is_gone()).filter_map(|(place, node)| {
@@ -31,7 +32,8 @@ impl Maintenance {
         placement.set_maintenance(until.collect());
     }
 
-    /// Starts a node's maintenance, or ends it if `until` has passed. Queues a write if that changes anything.
+    /// Puts a node into maintenance until the time `until`. If that time has passed, ends the node's maintenance
+    /// instead. Queues a write to the system group if anything changes.
     pub fn announce(
         &mut self,
         context: &mut Context,

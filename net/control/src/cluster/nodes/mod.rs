@@ -158,7 +158,8 @@ impl SystemState {
     }
 }
 
-/// Fails if any node still reaches the node to be removed, or if the leader has reached it recently.
+/// Fails if there is evidence that the node with the index `place`, which is to be removed, still runs: another node
+/// reaches it, or the system group's leader has reached it recently.
 fn check_silence<'a>(
     known: &Topology,
     place: usize,

@@ -7,12 +7,12 @@
 //! ```
 //!
 //! A node's certificate name is recorded in the node list once. From then on the name belongs to that node's data
-//! directory, and the node's handshakes under another name are rejected. Until then the node may present any
-//! certificate of the cluster's CA that is not another node's. A recorded name changes only if an earlier node in the
-//! list has the same name.
+//! directory, and the node's handshakes under another name are rejected. Until its name is recorded, the node may
+//! present any certificate that the cluster's CA has signed, except another node's. A recorded name can change in one
+//! case only: if a node with a lower index in the list has the same name.
 //!
-//! The node list also records that plain-text connections have been disabled ([`Topology::secured`]). So a node that
-//! was down at the time, or has an old configuration, cannot enable them again.
+//! The node list also records that plain-text connections have been disabled ([`Topology::secured`]). So a node cannot
+//! enable plain text again, even if it was down when plain text was disabled, or has an old configuration.
 
 use crate::cluster::{Topology, TopologyError, TopologyNode};
 
@@ -28,7 +28,7 @@ pub enum NameError {
          node.{known} (`forebay certs DIR {known} --renew`)"
     )]
     Changed {
-        /// The name that is listed.
+        /// The certificate name that the node list has recorded for the node.
         known: String,
         /// The name in the certificate.
         shown: String,
@@ -55,7 +55,7 @@ impl Topology {
         certified.is_some() && listed != certified
     }
 
-    /// The list with this certificate name recorded for the node.
+    /// Returns the node list with `name` recorded as the certificate name of the node `node_id`.
     pub fn named(&self, node_id: &[u8; 16], name: &str) -> Result<Topology, NameError> {
         let place = self.place_of(node_id).filter(|place| !self.nodes[*place].is_gone());
         let gone = TopologyError::Gone { node_id: u128::from_be_bytes(*node_id) };

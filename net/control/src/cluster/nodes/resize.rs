@@ -27,9 +27,9 @@ pub struct Resize {
     pub keeps: Option<u16>,
     /// Whether the draining shards are empty.
     pub is_drained: bool,
-    /// The value of [`Topology::published_shards`] when the node got its current shard count. It is recorded only if
-    /// some node then had fewer shards than that value, which could otherwise no longer be derived from the list. 0 if
-    /// it is not recorded.
+    /// The value of [`Topology::published_shards`] when the node got its current shard count, or 0 if it is not
+    /// recorded. That value normally equals the shard count of the smallest node. So it is recorded only if some node
+    /// then had fewer shards than the value.
     pub published: u16,
 }
 
@@ -125,8 +125,9 @@ impl Topology {
 }
 
 impl Context {
-    /// Returns the node list in which the draining shards of the node with the index `place` are marked as empty. None
-    /// if `known` differs from the list with which placement has found them empty.
+    /// Returns the node list in which the draining shards of the node with the index `place` are marked as empty.
+    /// `known` is the current node list. Returns None if placement has used another version of the list to find those
+    /// shards empty.
     pub fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
         let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
         Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))

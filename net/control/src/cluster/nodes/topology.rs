@@ -13,17 +13,19 @@
 //! number always means the same data directory**, so a node is never mistaken for its former self.
 //!
 //! # Which list is newer
-//! Two lists are merged ([`Topology::merged`]): each place takes the later entry (a removed node never returns),
-//! the higher cluster version wins, and plaintext stays disabled once it was. One list is newer than another if the
-//! merge changes that other. This order is needed because release 3cbff81 compares only lengths, and drops unknown
-//! fields when it extends the list. Cluster version 1 tolerates that.
+//! Two node lists are merged with [`Topology::merged`]. At each index the later entry wins, and a removed node never
+//! returns. The higher cluster version wins, and plain text stays disabled if either list has disabled it. List A is
+//! newer than list B if merging A into B changes B. This order is needed because the old release 3cbff81 compares lists
+//! only by their length, and drops the fields that it does not know when it appends a node. Cluster version 1 tolerates
+//! that behaviour.
 //!
 //! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]), which
 //! increments the entry's counter `moves`. Of two versions of an entry, a merge takes the one with the higher counter.
 //! The addresses, however, come from the version with the later [`Location`].
 //!
 //! While cluster version 1 is active, removing a node also appends a copy of its emptied entry to the list
-//! ([`Topology::struck_out`]). Release 3cbff81 notices a change only if the list gets longer.
+//! ([`Topology::struck_out`]). The reason is that nodes may then run the old release 3cbff81, which notices a change
+//! only if the list gets longer.
 
 use std::net::SocketAddr;
 
@@ -41,7 +43,7 @@ use crate::cluster::nodes::resize::Resize;
 use crate::cluster::{Leadership, Lineage};
 use crate::link::PeerInfo;
 
-/// The number of nodes that hold the system group's initial members, each on its shard 0.
+/// The number of nodes that hold the system group's initial members. Each of these nodes has its member on shard 0.
 const FOUNDERS: usize = 3;
 
 /// A node of the cluster.
@@ -71,7 +73,8 @@ pub struct TopologyNode {
     #[serde(default, skip_serializing_if = "Resize::is_none")]
     pub resize: Resize,
     /// The number of changes to this entry since the node joined. A merge of two lists prefers the entry with the
-    /// higher number. A node's own announcement of a new address is counted only in `location`.
+    /// higher number. When a node announces a new address by itself, the change is not counted here, but only in
+    /// `location`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub moves: u32,
 }
@@ -87,7 +90,8 @@ impl TopologyNode {
         self.peer.is_empty()
     }
 
-    /// The later of two versions of one entry. Ties are broken arbitrarily, but in the same way on every node.
+    /// Merges two versions of one node's entry. The later version wins, except that the addresses come from the version
+    /// with the later `location`. Ties are broken arbitrarily, but in the same way on every node.
     fn later<'a>(&'a self, other: &'a TopologyNode) -> TopologyNode {
         let order = |node: &'a TopologyNode| {
             let TopologyNode { az, certified, native, peer, struck_out, moves, .. } = node;
@@ -212,9 +216,9 @@ pub enum TopologyError {
         counted(shards, "shard")
     )]
     Undrained {
-        /// The new count.
+        /// The shard count with which the node is now configured.
         shards: usize,
-        /// The count in the list.
+        /// The node's shard count in the node list.
         listed: usize,
     },
     /// Other nodes cannot connect to one of the node's addresses.
@@ -237,7 +241,7 @@ pub enum TopologyError {
         /// The index at which the lists differ.
         place: usize,
     },
-    /// The node is not in the cluster, or no longer.
+    /// The node never was in the cluster, or has been removed from it.
     #[error("node {node_id:032x} was removed from the cluster")]
     Gone {
         /// The node's id.
@@ -349,8 +353,8 @@ impl Topology {
         self.version >= ClusterVersion::MOVES && listed.is_some_and(|listed| listed.az != node.az)
     }
 
-    /// The list with the addresses and the zone of `node`, which is already listed. The node keeps its certificate
-    /// name.
+    /// Returns the node list in which the existing entry of `node` is updated to the addresses and the zone of `node`.
+    /// The entry keeps its certificate name.
     ///
     /// # Errors
     /// The node is not in the cluster, or other nodes could not reach it at the new addresses.
@@ -440,7 +444,8 @@ impl Topology {
             if self.nodes.len() >= NODES_MAX {
                 return Err(TopologyError::Full { max: NODES_MAX });
             }
-            // Release 3cbff81 notices a change only if the list gets longer, so repeat the entry at the end.
+            // Nodes may run the old release 3cbff81, which notices a change only if the list gets longer. So append a
+            // copy of the removed node's entry.
             let echo = node.clone();
             new.nodes.push(echo);
         }
@@ -505,8 +510,8 @@ impl Topology {
     pub fn age(&self) -> u64 {
         let changes = |node: &TopologyNode| u64::from(node.moves) + u64::from(node.location.serial);
         let moves: u64 = self.current().map(changes).sum();
-        // A removed node's changes no longer count in `moves`. So each removal adds 2^32, to make sure that the total
-        // still grows.
+        // The sum `moves` leaves out removed nodes, so a removal can lower it. Each removal therefore adds 2^32, to
+        // make sure that the total still grows.
         self.nodes.len() as u64 + moves + ((self.former().count() as u64) << 32)
     }
 
@@ -520,7 +525,7 @@ impl Topology {
         self.nodes.iter().filter(|node| !node.is_gone())
     }
 
-    /// The shard count of the smallest node.
+    /// The lowest shard count of any node in the cluster.
     #[must_use]
     pub fn shards(&self) -> usize {
         self.current().map(|node| node.peer.len()).min().unwrap_or(0)

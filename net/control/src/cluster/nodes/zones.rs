@@ -1,6 +1,8 @@
-//! The redundancy that the node list allows: whether groups spread over zones, and how many nodes are missing.
+//! Derives from the node list how much redundancy is possible: whether groups can spread over zones, and how many nodes
+//! are missing for three replicas of each group.
 //!
-//! The list keeps removed nodes with their zones, so it also shows what the cluster once had.
+//! The node list keeps the entries of removed nodes, with their zones. So it also shows how many nodes and zones the
+//! cluster had in the past.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,12 +12,14 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{MEMBERS_WANTED, Topology};
 
-/// The nodes that a cluster lacks for three replicas of each group. It is displayed as advice for the operator.
+/// How many more running nodes a cluster needs to keep three replicas of each group. The `Display` output is advice for
+/// the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     pub nodes: usize,
-    /// Whether the advice asks for nodes in other zones. That is the case if adding all missing nodes to some zone with
-    /// running nodes would exceed that zone's limit of voters.
+    /// Whether the advice tells the operator to add the nodes in other zones. That is the case if, in some zone that
+    /// has running nodes, those nodes and the missing ones together would exceed the number of voters that a group may
+    /// have in one zone.
     needs_other_zone: bool,
     /// Whether some listed nodes are down.
     has_absent_nodes: bool,
@@ -59,8 +63,9 @@ impl Topology {
         }
     }
 
-    /// The nodes that the cluster lacks for three replicas of each group. None if it lacks none, or has never had three
-    /// nodes. `is_up` returns whether the node with a given index runs. `shares_zones` is the setting `share_zones`.
+    /// Returns how many more running nodes the cluster needs to keep three replicas of each group. None if it has
+    /// enough, or has never had three nodes. `is_up` returns whether the node with a given index runs. `shares_zones`
+    /// is the setting `share_zones`, which allows two voters of a group in one zone.
     pub fn shortage(&self, shares_zones: bool, is_up: impl Fn(usize) -> bool) -> Option<Shortage> {
         let zone_max = match self.spreads_over_zones() {
             true if shares_zones && self.version >= ClusterVersion::SHARED_ZONES => {

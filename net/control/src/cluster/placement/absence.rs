@@ -1,4 +1,6 @@
-//! Absent members: a log replica preserves the quorum at once, and data is copied only after a delay.
+//! Handles absent members, whose shards are silent but may return. A new log replica takes over the absent member's
+//! vote at once, so that the group has three working voters again. The group's data is copied to that log replica only
+//! after a delay.
 //!
 //! ```text
 //!   {A B C} ─ C is silent ─► Create d ─► Demote C ─► Add d ─► {A B d} c
@@ -9,10 +11,11 @@
 //!
 //! The log replica `d` is the absent member's *stand-in*: it votes, but gets the data only if the delay ends.
 //!
-//! The absent member stays listed as a learner, so the configuration itself says which member the group waits for. A
-//! split or a move needs three storage replicas. So a group skips the delay if it is waiting to split, or if one of its
-//! voters is being drained. If no delay is configured, groups wait only for members in announced maintenance. A group
-//! never waits for a member whose shard reports that the member is gone, as after a drive failure.
+//! The absent member stays in the group's configuration as a learner, so the configuration itself says which member the
+//! group waits for. A split or a move needs three storage replicas. So a group skips the delay if it is waiting to
+//! split, or if one of its voters is being drained. If no delay is configured, groups wait only for members in
+//! announced maintenance. A group never waits for a member that its own shard reports as gone, for example after a
+//! drive failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +28,8 @@ use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, PROMOTE_RETRY_NANOS, Placement, RETRY_NANOS, node_of};
 
-/// How long a shard counts as driveless after its last [`MemberStep::NoDrive`].
+/// How long placement assumes that a shard has no drive, after the shard has last reported that with
+/// [`MemberStep::NoDrive`].
 const DRIVELESS_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
 /// How long a second replica of a group must be silent before the group stops waiting for its absent member, and begins
@@ -38,7 +42,7 @@ pub struct Absences {
     /// How long a group waits for an absent member before it copies the data to a replacement, counted from the start
     /// of the absence. None if there is no delay.
     pub rebuild_after_nanos: Option<u64>,
-    /// Whether the cluster version allows demoting members.
+    /// Whether the cluster version allows demoting a voter to a learner.
     pub(super) may_demote: bool,
     /// The rebuild delays that the next step must start. Each has the group, the log replica that votes in place of the
     /// absent member, and the absent member's shard.
@@ -46,14 +50,15 @@ pub struct Absences {
     /// For each group that waits for an absent member: the log replica that votes in that member's place, and the end
     /// of the rebuild delay.
     delays: BTreeMap<GroupId, (MemberId, Nanos)>,
-    /// The ends of the delays that are still running.
+    /// The end time of each rebuild delay that is still running, with its group.
     timers: BTreeSet<(Nanos, GroupId)>,
     /// For each group that waits for an absent member: since when a second storage replica has been unreachable,
     /// stalled, or otherwise unhealthy.
     doubts: BTreeMap<GroupId, Nanos>,
-    /// The time of the current step.
+    /// The time of the current call of `Placement::step`.
     now: Nanos,
-    /// The start and the end of the period in which each shard counts as driveless.
+    /// For each shard that has reported having no drive: the start and the end of the period in which placement assumes
+    /// that it has none.
     driveless: BTreeMap<Peer, (Nanos, Nanos)>,
 }
 
@@ -102,8 +107,9 @@ pub(super) fn misses(report: &GroupReport, is_meant: impl Fn(&Member) -> bool) -
 }
 
 impl Placement {
-    /// Starts and ends rebuild delays. A delay includes the time that the shard was already unreachable, so a change of
-    /// the system group's leader does not restart it.
+    /// Starts and ends rebuild delays, during which groups wait for their absent members. A delay includes the time for
+    /// which the absent member's shard was already unreachable. So a change of the system group's leader does not
+    /// restart the delay.
     pub(super) fn time_absences(&mut self, now: Nanos, missed_nanos: impl Fn(Peer) -> u64) {
         let absences = &mut self.absences;
         absences.now = now;
@@ -144,8 +150,8 @@ impl Placement {
         self.may_return(member.peer) && self.would_complete(configuration, member)
     }
 
-    /// Whether the member is a learner whose promotion would give the group its third storage replica, on a node and in
-    /// a zone that the placement rules allow.
+    /// Whether the member is a learner whose promotion would give the group its third storage replica. The member's
+    /// node and zone must also satisfy the placement rules.
     fn would_complete(&self, configuration: &Configuration, member: &Member) -> bool {
         configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
             let storage = storage_replicas(configuration);
@@ -155,9 +161,9 @@ impl Placement {
         }
     }
 
-    /// The next action for a group that has all its `voters`, one of which is a log replica that votes in place of a
-    /// demoted, absent member. None if the group has no such log replica, or if the wait is over and the log replica
-    /// should get the data.
+    /// Returns the next action for a group that waits for an absent member. Such a group has all its `voters`, but one
+    /// of them is a log replica that votes in place of the absent member, which was demoted to a learner. None if the
+    /// group has no such log replica, or if the wait is over and the log replica should get the data.
     pub(super) fn next_after_demotion(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let (leader, report) = self.groups[&id].report?;
         let (slot, configuration) = (report.at.slot, &report.at.configuration);

@@ -1,8 +1,10 @@
-//! Leader transfer after a split. The child starts with its parent's leader, so leadership then moves to the member
-//! whose shard leads the fewest groups.
+//! Transfers the leadership of a new partition after a split. The split's child starts with its leader on the same
+//! shard as the parent's leader. To spread the load, the child's leadership then moves to the member whose shard leads
+//! the fewest groups.
 //!
-//! One group's leadership is transferred at a time, so that each choice uses current reports. If a leader cannot
-//! transfer because of another split or a membership change, the order is repeated for a while, and then abandoned.
+//! Only one group's leadership is transferred at a time, so that each target is chosen from up-to-date counts of the
+//! groups that each shard leads. If a leader cannot transfer its leadership because of another split or a membership
+//! change, the order is repeated for a while, and then abandoned.
 
 use std::collections::VecDeque;
 
@@ -16,7 +18,7 @@ use super::Placement;
 
 /// How long a group's leader transfer is retried before it is abandoned.
 const TRANSFER_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// The interval between two orders to the same leader.
+/// The interval at which the order to transfer leadership is repeated.
 const AGAIN_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
 /// The children of splits that wait for a leader transfer.
@@ -29,7 +31,8 @@ pub(super) struct SplitTransfers {
 }
 
 impl Placement {
-    /// Queues a leader transfer for the child of a split, once its record is stored.
+    /// Queues a leader transfer for the child of a split. It is called once the system group has stored the child's
+    /// partition record.
     pub(crate) fn queue_split_transfer(&mut self, child: GroupId) {
         self.split_transfers.groups.push_back(child);
     }
@@ -42,9 +45,9 @@ impl Placement {
         }
     }
 
-    /// The shard to which `leader` should transfer the group's leadership: among the storage replicas in equally
-    /// preferred zones, the one whose shard leads the fewest groups. None unless that shard would then still lead fewer
-    /// groups than `leader` does now.
+    /// Returns the shard to which `leader` should transfer the group's leadership. The candidates are the responsive
+    /// storage replicas in zones that are as preferred for leaders as the zone of `leader`. The candidate whose shard
+    /// leads the fewest groups wins. None unless that shard leads at least two groups fewer than `leader` does.
     fn less_busy_leader(&self, leader: Peer, report: &GroupReport) -> Option<Peer> {
         let leads = |peer: Peer| self.leads.get(&peer).copied().unwrap_or(0);
         let members = report.at.configuration.members().iter();

@@ -1,12 +1,13 @@
 //! Moves each group's leadership to its *leading zones*: the zones that an operator prefers for leaders. The target is
-//! the most preferred zone that has a member on a steady shard.
+//! the most preferred zone in which the group has a member on a *steady* shard, which is a shard that has not failed
+//! recently.
 //!
 //! A shard is *unsteady* while it is unreachable or stalled, and for a waiting period afterwards. That period also
 //! starts when the shard loses a group's leadership to a less preferred zone, as a slow shard does. The period doubles
 //! with each further failure, so leaders do not keep returning to a node that keeps failing.
 //!
-//! The system group's leadership is not moved, because the waiting periods are only in its leader's memory, and a new
-//! leader would not know them.
+//! The system group's own leadership is not moved to a preferred zone. The shards' waiting periods are kept only in the
+//! memory of that group's leader, so a new leader would not know them.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,11 @@ use forebay_core::time::Nanos;
 
 use super::{Next, Placement, node_of};
 
-/// The first and the longest wait before a recovered shard counts as steady.
+/// How long a shard that has recovered from a failure must wait before leaders move back to it: the wait after its
+/// first failure, and the longest wait after repeated failures.
 const WAIT_NANOS: (u64, u64) = (10 * Nanos::PER_SECOND, 320 * Nanos::PER_SECOND);
-/// After a shard has been steady for this long, its failures are forgotten, and its next failure causes the shortest
-/// wait again.
+/// If a shard has no further failure for this long, its earlier failures are forgotten. After its next failure, the
+/// wait before leaders move back to it is the shortest one again.
 const FORGIVEN_NANOS: u64 = 600 * Nanos::PER_SECOND;
 /// The interval between two orders to a leader that has not transferred its leadership yet.
 const RETRY_NANOS: u64 = 2 * Nanos::PER_SECOND;
@@ -93,12 +95,13 @@ impl Placement {
         }
     }
 
-    /// Sets the table whose leading zones apply to the group.
+    /// Records which table the group belongs to, so that the table's preferred zones for leaders apply to the group.
     pub(crate) fn set_table(&mut self, group: GroupId, table: TableId) {
         self.groups.entry(group).and_modify(|it| it.table = Some(table));
     }
 
-    /// The rank of the shard's zone among the group's leading zones; 0 is the most preferred.
+    /// The position of the shard's zone in the list of zones that are preferred for the group's leader; 0 is the most
+    /// preferred.
     pub(crate) fn leader_rank(&self, id: GroupId, peer: Peer) -> usize {
         let az = self.nodes.get(node_of(peer)).map(|node| node.az).unwrap_or_default();
         self.leading_zones.rank(self.groups.get(&id).and_then(|it| it.table), az)

@@ -1,5 +1,5 @@
-//! Announced maintenance: until it ends, groups wait for the node's members however long it is absent (module
-//! `absence`).
+//! Placement's handling of nodes in announced maintenance. Until a node's maintenance ends, groups wait for their
+//! members on that node instead of rebuilding them elsewhere, however long the node is absent (module `absence`).
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ impl Placement {
         }
     }
 
-    /// Whether the shard's node is in maintenance. A drain overrides that, because the members must leave anyway.
+    /// Whether the shard's node is in maintenance. False if the node is also being drained, because its members must
+    /// then leave anyway.
     pub(super) fn is_in_maintenance(&self, peer: Peer) -> bool {
         self.maintenance.contains_key(&node_of(peer)) && !self.balance.drains(node_of(peer))
     }

@@ -8,10 +8,11 @@
 //! Capitals are voters, and `d` is the new member before it votes. `Learn` adds it as a learner, and `HandOver`
 //! transfers leadership.
 //!
-//! As in a repair, the next step follows from the last report of the group's leader: a learner gets the data and then a
-//! vote, and the surplus member is removed. So a move survives a change of the system group's leader, and a restart of
-//! any node that takes part. The exception is a new member that was created but not added to its group yet. It is
-//! forgotten when the system group's leader steps down, and its shard then drops it.
+//! Placement stores no plan for a move. It derives the next step from the last report of the group's leader: a learner
+//! gets the data and then a vote, and the surplus member is removed. So a move survives a change of the system group's
+//! leader, and a restart of any node that takes part. The exception is a new member that was created but not added to
+//! its group yet. That member is forgotten when the system group's leader steps down, and the member's shard then drops
+//! it.
 //!
 //! In a move between two shards of one node, the group's leader responds to `Promote` by removing the old voter first,
 //! so that the node never has two votes.
@@ -49,7 +50,7 @@ pub struct UnderWay {
     pub since: Nanos,
 }
 
-/// Counts the moves that have completed in this leader's term.
+/// Counts the moves that have completed since this shard became the system group's leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
     pub members: u64,
@@ -67,7 +68,7 @@ pub(super) struct Moving {
     balances: bool,
     /// The factor by which simulations shorten the delays before rebalancing.
     haste: u64,
-    /// The times of the first step and of the latest one.
+    /// The time of placement's first step. `now` is the time of its latest step.
     began_at: Option<Nanos>,
     now: Nanos,
     /// When a node or a link last failed or recovered, or the node list changed. None means that the change is more
@@ -111,14 +112,15 @@ impl Placement {
         self.moving.haste = factor;
     }
 
-    /// The factor of [`Placement::hasten`].
+    /// The factor by which the delays before rebalancing are divided, as set by [`Placement::hasten`].
     pub(super) fn haste(&self) -> u64 {
         self.moving.haste.max(1)
     }
 
-    /// Whether the shards from `number` on, of the node with the index `place`, can be given up. They must hold no
-    /// member, and no group's membership may be unreported or changing. All groups must also have three storage
-    /// replicas. Groups that are being deleted are exempt from the last two conditions.
+    /// Whether the node with the index `place` can give up its shards whose numbers are `number` or higher. There are
+    /// three conditions. Those shards hold no member. No group might have a member on the node because its membership
+    /// is unreported or changing. Every group has three storage replicas. Groups that are being deleted are exempt from
+    /// the last two conditions.
     pub fn is_drained(
         &self,
         place: usize,
@@ -132,7 +134,8 @@ impl Placement {
             && self.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
     }
 
-    /// The number of members on a node's shards from `number` on, and the size of their data in bytes.
+    /// Returns how many members the node with the index `place` has on its shards whose numbers are `number` or higher,
+    /// and the size of their data in bytes.
     pub fn left_on(&self, place: usize, number: u16) -> (u64, u64) {
         let members = self.members_from(place, number);
         let (_, stay) = self.balance.held_by(place, number);
@@ -143,9 +146,10 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The groups that may lack a replica because of a drain. When a drained node is down or stalled, its
-    /// members are removed before their replacements have the data. Nothing records which groups that affected. So this
-    /// counts every group that lacks a storage replica, except those that still list their absent member as a learner.
+    /// The groups that may lack a replica because of a drain. If a draining node is down or stalled, its members are
+    /// removed before their replacements have the data. Nothing records which groups lost a member in that way. So the
+    /// result has every group that lacks a storage replica, except groups that still list their absent member as a
+    /// learner.
     pub fn groups_rebuilding(&self) -> impl Iterator<Item = GroupId> {
         let is_rebuilding = |group: &Group| {
             // A group that has not reported to this leader of the system group may lack a replica too.
@@ -195,7 +199,7 @@ impl Placement {
         }
     }
 
-    /// The moves that have completed in this leader's term.
+    /// The counts of the moves that have completed since this shard became the system group's leader.
     pub fn moved(&self) -> Moved {
         self.moving.moved
     }
@@ -212,9 +216,10 @@ impl Placement {
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let mut seats: Vec<Seat> = members.iter().map(seat).collect();
         let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
-        // Find the member that will receive the data, so that the balancer reserves disk space for it. Both an absent
-        // member and the log replica that votes in its place have the role `Log`, and the absent member is listed
-        // first. Prefer the voting one if its rebuild is subject to the limit on how full a disk may get.
+        // Find the member that will receive the data, so that the balancer reserves disk space for it. There can be two
+        // candidates with the role `Log`: an absent member, which is listed first, and the log replica that votes in
+        // its place. Choose the voting log replica if its rebuild is subject to the limit on how full a disk may get.
+        // Otherwise choose the first candidate.
         let reserves = |it: &&Member| {
             let near = configuration.voters().filter(|other| other.az == it.az);
             let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
@@ -274,7 +279,7 @@ impl Placement {
         }
     }
 
-    /// Begins the next moves.
+    /// Asks the balancer for the next moves of members and leaders, and starts them.
     pub(super) fn move_next(
         &mut self,
         now: Nanos,

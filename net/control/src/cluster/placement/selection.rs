@@ -1,7 +1,8 @@
-//! Selects the shards for new members: the least loaded ones, as far as the zones allow.
+//! Selects the shards for new members. It picks the least loaded shards among those that the rules for zones allow.
 //!
-//! A group's members are [aligned](crate::cluster::balance) unless that would need a dead or full shard. The system
-//! group stays on shard 0, where every client looks for it.
+//! A group's members are kept [aligned](crate::cluster::balance), which on nodes of equal size means that they have the
+//! same shard number. Alignment is given up if it would put a member on a dead or full shard. The system group's
+//! members stay on shard 0, because every client looks for them there.
 
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
@@ -21,7 +22,8 @@ impl Placement {
         self.load.get(&peer).copied().unwrap_or(0)
     }
 
-    /// The number of members on a node's shards from `number` on, including those that are being created.
+    /// The number of members that the node with the index `place` has on its shards whose numbers are `number` or
+    /// higher. Members that are still being created count too.
     pub(super) fn members_from(&self, place: usize, number: u16) -> u32 {
         let shards = peer_of(place, ShardId(number))..peer_of(place + 1, ShardId(0));
         self.load.range(shards).map(|(_, members)| members).sum()
@@ -60,8 +62,8 @@ impl Placement {
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
         let replaces_stalled = self.replaces_stalled(id, dead);
         let shard_on = |place: usize| {
-            // The disk limit does not apply to the system group, because that group is small, and all others depend on
-            // it.
+            // The limit on how full a rebuild may make a disk does not apply to the system group, because that group is
+            // small, and all other groups depend on it.
             let is_limited = limits_space
                 && id != GroupId::SYSTEM
                 && (replaces_stalled || is_pair(self.nodes[place].az));
@@ -73,9 +75,9 @@ impl Placement {
             let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
             if let Some(own) = own {
                 // Skip the dead member's shard if the group has lost contact with it, because the group would not reach
-                // a new member there either. Also, a node that is just returning may have missed the split that created
-                // this group. A new member there would keep the shard from creating the real member when it applies
-                // that split.
+                // a new member there either. There is a second reason: the shard may be just returning, and may have
+                // missed the split that created this group. When the shard applies that split, it must create its
+                // original member of the group, and a new member there would prevent that.
                 Some(own.peer).filter(has_space).filter(|_| !self.is_lost_to(left, &own))
             } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
                 Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
@@ -86,8 +88,9 @@ impl Placement {
             }
         };
         let rank = |(peer, az): &(Peer, Az)| {
-            // Prefer the dead member's zone, unless zones are being shared and a remaining voter is in that zone too.
-            // If the dead member then returned, the zone would have three voters.
+            // Prefer the dead member's zone. The exception is when two voters may share a zone, and a remaining voter
+            // is already in that zone. If the new member went there too, and the dead member returned, the zone would
+            // have three voters.
             let wrong_zone = dead.is_some_and(|dead| (dead.az == *az) == is_pair(*az));
             let drains = self.balance.drains(node_of(*peer));
             let leaves = drains || self.is_in_maintenance(*peer);
@@ -99,8 +102,10 @@ impl Placement {
         candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)
     }
 
-    /// Whether a replacement on the dead member's own node must be on the dead member's shard, which may still have the
-    /// data. A shard that is silent while the node's other shards respond may only need longer to replay its WAL.
+    /// Whether a replacement that is placed on the dead member's node must use the dead member's shard, and no other
+    /// shard of that node. The reason is that this shard may still have the data: if it is silent while the node's
+    /// other shards respond, it may only need longer to replay its WAL. False if the shard has no drive, no longer
+    /// exists, or is being drained to reduce its node's shard count.
     fn stays_on_shard(&self, dead: &Member) -> bool {
         self.balance.is_kept(dead.peer) && !self.absences.is_driveless(dead.peer)
     }
@@ -110,10 +115,11 @@ impl Placement {
         self.founders_beside(index, |_| 0)
     }
 
-    /// The shards and zones for the initial members of the table's partition with this index. `of_table` returns how
-    /// many members of the same table a shard has. Shards with fewer are preferred, because a table's partitions all
-    /// get their load at the same time. The first member in the result stands for election first, so its node rotates
-    /// with `index`.
+    /// Chooses the shards for the initial members of a new table's partition with this `index`, and returns each shard
+    /// with its zone. `of_table` returns how many members of the same table a shard already has. Shards with fewer are
+    /// preferred, because a table's partitions all get their load at the same time. The first member in the result
+    /// stands for election first. So the node that comes first rotates with `index`, which spreads the leaders over the
+    /// nodes.
     pub(crate) fn founders_beside(
         &self,
         index: usize,

@@ -1,9 +1,10 @@
 //! Stalled shards, which respond to heartbeats although a full or hung disk keeps them from following their leaders.
 //!
-//! A stalled shard gets no new member. After the timeout for a dead shard, its members are replaced like absent ones
-//! (module `absence`). That happens only in groups whose leaders report that they can do without the stalled member.
-//! The replacement must leave its own disk at most [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX)
-//! full. So if all disks fill up together, no rebuilds start.
+//! A stalled shard gets no new member. Once it has been stalled for the timeout after which a silent shard counts as
+//! dead, its members are replaced like absent members (module `absence`). A member is replaced only if its group's
+//! leader reports that the group can do without it. The disk that receives the replacement must be at most
+//! [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX) full afterwards. So if all disks fill up together,
+//! no rebuilds start.
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
@@ -40,9 +41,11 @@ impl Placement {
         replaces && !planted::has(Bug::RebuildOntoFullDisk)
     }
 
-    /// Delays copying the data to the log replica that replaces a stalled member, because that log replica's disk may
-    /// have filled up since it was chosen. Returns None if the copy has begun or may begin. A group that also has an
-    /// unresponsive replica copies to any disk, as it would without the stall.
+    /// Checks the disk space before data is copied to the log replica that replaces a stalled member, because that log
+    /// replica's disk may have filled up since it was selected. Returns an action that postpones the copy if the disk
+    /// lacks space, or if the sizes are not known yet. Returns None if the copy has begun or may begin. The check is
+    /// skipped if the group also has an unresponsive replica, because replacing such a replica is not subject to this
+    /// check.
     pub(super) fn await_space(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let stand_in = voters.iter().find(|it| it.role == MemberRole::Log)?.peer;
         let is_limited = id != GroupId::SYSTEM

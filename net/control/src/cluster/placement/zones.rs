@@ -1,4 +1,5 @@
-//! Lost zones: having three replicas takes priority over having them in three zones.
+//! Placement after the loss of a zone. Having three replicas of a group takes priority over having the replicas in
+//! three different zones.
 //!
 //! ```text
 //!   zones 1 2 3      zone 3 has no usable node         zone 3 returns
@@ -6,14 +7,15 @@
 //!   {A B C}   ─────► {A B A'}   ─────────────────────► {A B A'} c ─► {A B A' C} ─► {A B C}
 //! ```
 //!
-//! A node is *lost* when all its shards have been unreachable, stalled or without a drive for the rebuild delay, unless it is
-//! in announced maintenance. While fewer than three zones have a node that is neither lost nor draining, a new voter
-//! may share its zone with one other ([`ZoneRule::Pairs`]). Replacements, drains and new tables all follow that
-//! rule, and [`balance`](crate::cluster::balance) spreads the groups again when a third zone is usable.
+//! A node is *lost* when all its shards have been unreachable, stalled or without a drive for the rebuild delay, unless
+//! it is in announced maintenance. A zone is *usable* if it has a node that is neither lost nor draining. While fewer
+//! than three zones are usable, a new voter may share its zone with one other voter of its group ([`ZoneRule::Pairs`]).
+//! Replacements, drains and new tables all follow that rule. When a third zone is usable again,
+//! [`balance`](crate::cluster::balance) spreads the groups over three zones.
 //!
-//! None of this state is stored. Every shard measures how long its peers have been absent, so the system group's next
-//! leader continues a running delay. A leader that has just restarted has observed less of the absence, and so waits
-//! longer. Any contact with a node restarts that node's delay.
+//! The set of lost nodes and their delays are not stored. Instead, every shard measures how long its peers have been
+//! absent, so the system group's next leader continues a running delay. A leader that has just restarted has observed
+//! less of the absence, and so waits longer. Any contact with a node restarts that node's delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,25 +34,28 @@ use crate::cluster::nodes::zones::Shortage;
 /// How long a new leader of the system group needs to receive reports of all disks and of all groups' sizes. Until
 /// then, a group of unknown size counts as empty.
 const SIZES_KNOWN_NANOS: u64 = 15 * Nanos::PER_SECOND;
-/// The interval at which groups that have found no disk space try again. It grows by [`RETRY_GROUP_NANOS`] for each
-/// such group.
+/// The interval at which placement tries again to find disk space for the groups whose new replica fitted on no disk.
+/// The interval grows by [`RETRY_GROUP_NANOS`] for each such group.
 const RETRY_SPACE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 const RETRY_GROUP_NANOS: u64 = Nanos::PER_MILLI;
 
 /// Placement's settings and observations about zones.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
-    /// The setting `share_zones`.
+    /// The setting `share_zones`: whether the operator allows two voters of a group to share a zone while too few zones
+    /// are usable.
     is_sharing_enabled: bool,
     /// Whether the cluster version allows two voters of a group to share a zone.
     is_sharing_supported: bool,
     /// See [`Topology::spreads_over_zones`].
     spreads: bool,
     lost_nodes: BTreeSet<usize>,
-    /// When another node last reached each node that this shard cannot reach, by node index.
+    /// For each node that this shard cannot reach, by node index: the last time at which some other node was seen to
+    /// reach it.
     reached_at: BTreeMap<usize, Nanos>,
     first_check_at: Option<Nanos>,
-    /// The time between the first liveness check and the last.
+    /// How long this leader of the system group has observed the cluster: the time from its first liveness check to its
+    /// latest one.
     observed_nanos: u64,
     /// Groups that lack their third replica only because it would fill a disk beyond `FILL_PERCENT_MAX`.
     pub(super) short_of_space: BTreeSet<GroupId>,
@@ -64,7 +69,7 @@ pub enum Obstacle {
     Nodes(Shortage),
     /// A zone is down, but the rebuild delay has not passed yet, or the zone's nodes are in maintenance.
     Delay,
-    /// This many groups have found no disk that would stay within [`FILL_PERCENT_MAX`].
+    /// The number of groups whose new replica fits on no disk without filling it beyond [`FILL_PERCENT_MAX`].
     Space(usize),
 }
 
@@ -93,7 +98,7 @@ impl fmt::Display for Obstacle {
 }
 
 impl Placement {
-    /// Applies the setting `share_zones`.
+    /// Sets whether two voters of a group may share a zone while too few zones are usable (the setting `share_zones`).
     pub fn set_shares_zones(&mut self, shares_zones: bool) {
         if std::mem::replace(&mut self.zones.is_sharing_enabled, shares_zones) != shares_zones {
             self.apply_zone_facts();
@@ -124,7 +129,8 @@ impl Placement {
         self.zones.is_sharing_supported
     }
 
-    /// Finds the lost nodes, and retries the groups that have found no disk space.
+    /// Determines which nodes are *lost*, which means unusable for the entire rebuild delay. Also periodically
+    /// schedules another check of the groups whose new replica has fitted on no disk.
     pub(super) fn check_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
         self.zones.observed_nanos = now.since(*self.zones.first_check_at.get_or_insert(now));
         let delay_nanos = self.absences.rebuild_after_nanos.unwrap_or(0).max(self.dead_after_nanos);
@@ -158,19 +164,21 @@ impl Placement {
         }
     }
 
-    /// Whether some new members may fill a disk only up to [`FILL_PERCENT_MAX`].
+    /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk currently applies to any new
+    /// members. It applies while voters may share a zone, and while some shard is stalled.
     pub(super) fn limits_space(&self) -> bool {
         self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
     }
 
-    /// Whether rebuilds that are subject to the disk limit must wait, because this leader may not have all reports yet.
-    /// Checking the limit needs the disks' free space, and the sizes of the groups that are queued for each disk.
+    /// Whether rebuilds that are subject to the limit on how full a disk may get must wait, because the system group's
+    /// leader is new, and may not have all reports yet. Checking the limit needs each disk's free space, and the sizes
+    /// of the groups that are waiting to be copied to that disk.
     pub(super) fn awaits_sizes(&self) -> bool {
         self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
     }
 
-    /// Whether promoting this learner would give its zone a third voter, which the zone rule forbids even for the
-    /// moment until another member has left.
+    /// Whether promoting this learner would give the group a third voter in the learner's zone. That is forbidden even
+    /// as a brief intermediate state, in which another member is about to leave.
     pub(super) fn would_be_third_in_zone(
         &self,
         configuration: &Configuration,

@@ -1,4 +1,5 @@
-//! The cluster's name and its [pairings](Pairings) with other regions: one item of the system group.
+//! The cluster's region name, and its [pairings](Pairings): the other regions with which it replicates global tables,
+//! and how to reach them. Both are stored in one item of the system group.
 
 pub mod pairings;
 pub(super) mod replicas;
@@ -19,7 +20,8 @@ impl Credentials {
         &self.pairings
     }
 
-    /// This cluster's region name. Fails if it has none, or if `region` is neither that name nor a paired region.
+    /// Returns this cluster's region name, after checking that `region` is either that name or the name of a paired
+    /// region. Fails if the check fails, or if the cluster has no region name.
     pub fn name_for(&self, region: &str) -> Result<&str, NotStored> {
         let name = self.pairings.name.as_deref().ok_or(NotStored::Invalid(UNNAMED.to_owned()))?;
         if name != region && !self.pairings.peers.contains_key(region) {

@@ -6,7 +6,8 @@ use std::fmt;
 use forebay_core::identity::ClusterId;
 use serde::{Deserialize, Serialize};
 
-/// A command about regions. Each is idempotent, and the response has the resulting [`Pairings`].
+/// An admin command that reads or changes the cluster's region name, or its pairings with other regions. Each command
+/// is idempotent, and the response has the resulting [`Pairings`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RegionCommand {
@@ -20,7 +21,7 @@ pub enum RegionCommand {
     DeleteRemoved(bool),
     /// Returns the pairings without their private keys.
     List,
-    /// Returns the pairings with their private keys. Requires a node's certificate.
+    /// Returns the pairings with their private keys. The sender must authenticate with a node's certificate.
     Fetch,
     /// Replaces the pairing `old` with `new`, unless an operator has changed the pairing meanwhile. The node that leads
     /// the system group sends this command. Since cluster version 16.
@@ -52,14 +53,15 @@ pub struct Pairings {
 /// How to reach another region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pairing {
-    /// The HOST:PORT of some of the region's nodes. The other nodes are discovered through these.
+    /// The HOST:PORT of some of the other region's nodes. The rest of its nodes are discovered through these.
     pub nodes: Vec<String>,
     /// The certificates for the connection. None for plain text.
     pub tls: Option<RegionTls>,
     /// The id of the cluster that responded at the addresses in `nodes` when the regions were paired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<ClusterId>,
-    /// The HOST:PORT of the region's nodes at the last contact. Since cluster version 16.
+    /// The HOST:PORT of the other region's nodes, as learned at the last contact with that region. Since cluster
+    /// version 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub current_nodes: Vec<String>,
     /// The certificates that the other region should use to connect to this one. Since cluster version 16.
@@ -67,7 +69,8 @@ pub struct Pairing {
     pub issued: Option<Issued>,
 }
 
-/// The public files that a cluster offers to another region, in PEM.
+/// The certificates that this cluster offers to a paired region, which needs them to connect to this cluster. They are
+/// in PEM, and contain no private key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issued {
     /// The CAs that the cluster trusts.
@@ -102,7 +105,7 @@ pub struct PeerLoad {
     pub table: String,
     /// The receiving region.
     pub region: String,
-    /// How long the oldest write has waited.
+    /// How long the oldest write in the backlog has waited.
     pub lag_micros: u64,
     /// The size of the writes that have yet to be sent.
     pub backlog_bytes: u64,

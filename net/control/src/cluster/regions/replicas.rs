@@ -9,8 +9,9 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
 
-/// The longest time that handling a `Greeting` waits for its changes to be chosen. If a greeting's arrival time is
-/// further than this before the last recorded comparison, the clock must have been set back.
+/// The longest time that handling a `Greeting` waits for its changes to be chosen. A greeting can therefore have
+/// arrived at most this long before the last recorded comparison of the two regions' table definitions. If its arrival
+/// time is even earlier, the clock must have been set back.
 const GREETING_MICROS_MAX: u64 = 30_000_000;
 
 /// Whether the change removes this region's replica of the global table, and the other regions already have all of that
@@ -33,8 +34,9 @@ fn settle_deletion(
 ) {
     let Some((old, new)) = before.replicas.as_ref().zip(state.replicas.as_mut()) else { return };
     if new.awaits_deletion() {
-        // The table awaits its deletion, so undo the change. Even merging another region's `Greeting` would clear
-        // `is_leaving` of the removed replica, and the table would accept writes again.
+        // The table awaits its deletion, so undo the change. Otherwise even a routine change, such as merging another
+        // region's `Greeting`, would clear `is_leaving` of the removed replica, and the table would accept writes
+        // again.
         state.clone_from(before);
     } else if may_delete && leaves_without_loss(old, change, new) {
         new.safeguards.get_or_insert_default().awaits_deletion = true;
@@ -43,13 +45,13 @@ fn settle_deletion(
 }
 
 impl Credentials {
-    /// Records that a paired region has contacted this cluster. That shows that the region's addresses lead to this
-    /// cluster, so this cluster is not a clone at other addresses.
+    /// Records that a paired region has contacted this cluster. The contact shows that the addresses which that region
+    /// has stored lead to this cluster. So this cluster is the original, and not a clone that runs at other addresses.
     pub fn note_contact(&mut self, region: &str) {
         self.contacts.insert(region.to_owned());
     }
 
-    /// The paired regions that have not contacted this leader.
+    /// The paired regions that have not contacted this cluster since this shard became the system group's leader.
     pub fn silent_regions(&self) -> impl Iterator<Item = &String> {
         self.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
     }
@@ -203,9 +205,9 @@ impl SystemState {
         let parts = new.differing_parts(sent);
         let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
         let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
-        // A `Greeting` is handled again once its changes are chosen. So record its result only if it arrived after the
-        // last recorded comparison, or if the clock was set back. Otherwise two greetings could overwrite each other's
-        // results forever.
+        // A `Greeting` is handled a second time once its changes are chosen, so two greetings could overwrite each
+        // other's results forever. To prevent that, record which parts of the definitions differ only if this greeting
+        // arrived after the last recorded comparison, or if the clock was set back.
         let age_micros = peer.compared_micros.checked_sub(arrived_micros);
         if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
             (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);

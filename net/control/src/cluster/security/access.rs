@@ -1,6 +1,8 @@
-//! The [access list](AccessList) on the system group's leader: one item for each key, role, policy and issuer.
+//! Maintains the [access list](AccessList) on the system group's leader. The list has an entry for each access key,
+//! role, policy and OIDC issuer, and each entry is stored as an item of the system group.
 //!
-//! Before cluster version 17, all keys share the item `/keys`. The first leader at that version moves them.
+//! Before cluster version 17, all access keys are stored together in the item `/keys`. Once that version is active, the
+//! system group's leader moves each key into an item of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,24 +25,27 @@ use crate::cluster::{Catalog, Context, Credentials, Rejected, SystemState, Write
 
 /// The most entries, besides the tags of tables. Every router thread holds all of them.
 const ENTRIES_MAX: usize = 50_000;
-/// The most policies and tags of one key or role. They bound the work of a decision.
+/// The most policies that one access key or role may have. This limit and `TAGS_MAX` bound the work of authorizing a
+/// request.
 const POLICIES_MAX: usize = 20;
 const TAGS_MAX: usize = 50;
 const URL_BYTES_MAX: usize = 255;
-/// The key that seals sessions is replaced after this time. Its predecessor's sessions have expired by then.
+/// The interval at which the secret key that seals session tokens is replaced. Only the newest key and its predecessor
+/// are kept. By the time a rotation discards a key, all sessions that were sealed with that key have expired.
 const ROTATION_SECONDS: u64 = 2 * SESSION_SECONDS_MAX;
-/// How long the policy of a CreateTable waits for its table.
+/// How long a resource policy that was sent with CreateTable is kept while its table does not exist yet. The policy is
+/// stored before the table, so that the table is never without it.
 const CREATION_MILLIS: u64 = 60_000;
 /// How long a CreateTable's policy keeps another CreateTable from replacing it.
 const RESERVED_MILLIS: u64 = 10_000;
 /// The most tables whose tags one call of [`settle`] copies.
 const TAGGED_AT_ONCE: usize = 256;
-/// How long a restored policy waits for its table.
+/// How long a resource policy that was restored from the archive is kept while its table does not exist yet.
 const RESTORE_MILLIS: u64 = 7 * 86_400_000;
 const SESSION_SECONDS_DEFAULT: u64 = 3600;
 
 impl Credentials {
-    /// The keys, roles, policies and issuers, including changes that are not chosen yet.
+    /// The access list: all access keys, roles, policies and OIDC issuers, including changes that are not chosen yet.
     pub fn access(&self) -> &AccessList {
         &self.access
     }
@@ -53,12 +58,12 @@ impl Credentials {
         keys
     }
 
-    /// A revision that changes with any key, policy or setting that routers receive.
+    /// A number that grows whenever an access key, a policy, or a setting that routers receive with them changes.
     pub fn revision(&self) -> u64 {
         self.access.revision().max(self.access_keys.revision)
     }
 
-    /// The changes of the access list that follow a revision.
+    /// Returns the first page of the access list's changes whose revisions are greater than `after`.
     pub fn page(&self, after: u64) -> AccessPage {
         AccessPage {
             drives_encrypted: self.access_keys.drives_encrypted,
@@ -66,12 +71,15 @@ impl Credentials {
         }
     }
 
-    /// Whether [`AccessCommand::Sources`] and [`AccessCommand::OfferSessionKey`] have work to do from time to time.
+    /// Whether the access list has a role or an OIDC issuer. If so, issuers' public keys must be refreshed
+    /// ([`AccessCommand::Sources`]) and the key for session tokens must be rotated ([`AccessCommand::OfferSessionKey`])
+    /// from time to time.
     pub fn needs_upkeep(&self) -> bool {
         ["role/", "issuer/"].iter().any(|kind| self.access.entries(kind).next().is_some())
     }
 
-    /// Whether routers get the access list, instead of only the keys in `/keys`.
+    /// Whether routers are sent the access list. That is the case once the cluster version supports policies, and all
+    /// access keys have moved out of the old item `/keys`. Until then, routers are sent only the access keys.
     pub fn has_access_list(&self, context: &Context) -> bool {
         context.check_version(ClusterVersion::POLICIES).is_ok() && self.access_keys.keys.is_empty()
     }
@@ -84,7 +92,9 @@ impl Credentials {
         self.access.apply(self.unwrapped(change));
     }
 
-    /// Encodes the item of an archived change. None if the `stored` one is at least as new. `keys` is the item `/keys`.
+    /// Encodes `change`, an entry of the access list from the archive, as an item of the system group for a restore.
+    /// `stored` is the entry's existing item, if any. Returns None if that item is at least as new. `keys` is the item
+    /// `/keys`, which names the cluster key with which the entry's secrets are encrypted.
     pub fn restored_change(
         node: &NodeEncryption,
         [keys, stored]: [Option<Known>; 2],
@@ -111,7 +121,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// Writes all entries with secrets again, for a new cluster key. Their new revisions make the archive follow.
+    /// Rewrites every entry of the access list that has secrets, so that the secrets are encrypted with the new cluster
+    /// key `key`. Each entry gets a new revision, which causes the access list to be uploaded to the archive again.
     pub(super) fn rewrap_entries(
         &mut self,
         context: &mut Context,
@@ -169,7 +180,8 @@ impl Credentials {
         changes
     }
 
-    /// Stores an entry, or a tombstone in its place, unless that changes nothing.
+    /// Stores `entry` in the access list under `name`. If `entry` is None, deletes the existing entry by storing a
+    /// tombstone. Writes nothing if the list would not change.
     pub(super) fn set_entry(
         &mut self,
         context: &mut Context,
@@ -215,8 +227,8 @@ impl Credentials {
         self.set_entry(context, entry.name(), Some(entry), now)
     }
 
-    /// Gives the keys in `/keys` items of their own. That item is written last, so that the next leader repeats an
-    /// interrupted move.
+    /// Moves each access key from the shared item `/keys` into an item of its own. The emptied `/keys` is written last.
+    /// So if the move is interrupted, the next leader still finds keys there, and repeats the move.
     pub(super) fn move_keys(&mut self, context: &mut Context, now: Nanos) -> Result<(), String> {
         if self.access_keys.keys.is_empty() {
             return Ok(());
@@ -250,7 +262,9 @@ impl Credentials {
         grants.tags.iter().try_for_each(|(key, value)| check_tag(key, value))
     }
 
-    /// Parses a policy, and binds its principals to their present ids. `own` is a role that is being stored.
+    /// Parses a policy, and records the current id of each user and role that it names as a principal. Fails if a
+    /// principal does not exist. If the policy belongs to a role that is just being stored, `own` has that role's entry
+    /// name and id, so that the policy can name the role itself.
     fn document(
         &self,
         text: String,
@@ -369,14 +383,16 @@ impl Credentials {
         }
     }
 
-    /// The session keys with `secret` as the newest. None if no rotation is due.
+    /// Returns the access list's entry with the keys that seal session tokens, after a rotation that makes `secret` the
+    /// newest key. None if no rotation is due, or if no role exists.
     fn rotated(&self, context: &Context, secret: Secret, now: Nanos) -> Option<Entry> {
         let cluster =
             context.topology.as_ref().map_or("standalone".to_owned(), |it| to_hex(&it.cluster_id));
         let (rotated_unix_seconds, mut secrets) = (context.unix_millis(now) / 1000, vec![secret]);
         self.access.entries("role/").next()?;
         match self.access.get(Entry::SESSION_KEYS) {
-            // A copy of a cluster does not accept the original's sessions.
+            // Keep the previous key only if it was stored under this cluster's id. A cluster that was recovered from
+            // another cluster's data must not accept that cluster's sessions.
             Some(Entry::SessionKeys(stored)) if stored.cluster == cluster => {
                 if rotated_unix_seconds < stored.rotated_unix_seconds + ROTATION_SECONDS {
                     return None;
@@ -388,7 +404,8 @@ impl Credentials {
         Some(Entry::SessionKeys(SessionKeys { cluster, rotated_unix_seconds, secrets }))
     }
 
-    /// An archived entry as it is stored. None if the cluster has it already.
+    /// Checks an access list entry that is being restored from the archive, and returns the entry to store. Returns
+    /// None if the cluster already has an equal entry. Fails if the cluster has a different entry of that name.
     fn restored(
         &self,
         context: &Context,
@@ -414,7 +431,8 @@ impl Credentials {
             }
             (new, Some(old)) => new == old,
         };
-        // The restored keys would otherwise be bound by other rules than those that they had.
+        // Fail if the cluster has a different entry of this name. If that entry were kept, the restored access keys
+        // would be subject to other rules than when they were archived.
         if is_equal {
             Ok(None)
         } else {
@@ -482,7 +500,8 @@ pub fn may_create(
 /// to the table that it has awaited, and ends with its table.
 pub fn settle(state: &mut SystemState, now: Nanos) {
     let SystemState { credentials, context, catalog, .. } = state;
-    // A leader that cannot wrap a secret leaves the move to one that can.
+    // Moving the access keys fails if this leader lacks the cluster key that encrypts their secrets. A later leader
+    // that has the cluster key then moves them.
     if context.check_version(ClusterVersion::POLICIES).is_err()
         || credentials.move_keys(context, now).is_err()
     {
@@ -508,7 +527,8 @@ pub fn settle(state: &mut SystemState, now: Nanos) {
     }
 }
 
-/// Runs a command, after [`settle`]. Repeating a command changes nothing. None means that it is accepted.
+/// Executes a command that reads or changes the access list. The caller must call [`settle`] first. Commands are
+/// idempotent. Returns None if the command has succeeded and has no data to return.
 pub fn run(
     state: &mut SystemState,
     command: AccessCommand,
@@ -597,7 +617,8 @@ pub fn run(
             if is_new && stored.is_some_and(|it| it.document != document && is_reserved(it)) {
                 return respond(AccessAnswer::TableExists);
             }
-            // An awaiting policy of an earlier attempt may be about to expire.
+            // An earlier attempt of CreateTable may have stored the same policy, which expires unless its table is
+            // created in time. If less than half of that time is left, store the policy again to extend it.
             let lasts = |it: Owner| !matches!(it, Owner::Awaited(until) if until < context.unix_millis(now) + CREATION_MILLIS / 2);
             if !stored.is_some_and(|it| it.document == document && lasts(it.owner)) {
                 let revision =

@@ -20,20 +20,21 @@ use crate::cluster::{Context, Write, system_key};
 /// The number of records that each of the two audit logs keeps. One log has the accepted changes, and the other has the
 /// denied and failed requests.
 pub(crate) const RECORDS_MAX: u64 = 50_000;
-/// The rate limit's interval for recorded denials and failures: a cluster records at most five a second.
+/// The time that each audit record of a denied or failed request counts against the rate limit. A cluster thus records
+/// at most five such requests a second.
 const REFUSAL_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const ATTRIBUTE: &str = "audit";
 
-/// The leader's state of the audit log.
+/// The state that the system group's leader keeps in order to append to the audit log.
 #[derive(Debug, Default)]
 pub struct Auditing {
     /// The last sequence number in each of the two audit logs, indexed by `Log`.
     last: [u64; 2],
-    /// The audit record of the request that is being handled. It is taken when it is attached to the request's first
-    /// write.
+    /// The audit record of the request that is being handled. The field becomes None when the record is attached to the
+    /// request's first write.
     pub request: Option<Record>,
-    /// Audit records that wait for a write, each with the key and the table of that write. The next item that is
-    /// written under the key carries the record.
+    /// Audit records that are attached to queued writes, each with the item key and the table of its write. The next
+    /// item that is written under that key carries the record in its attribute `audit`.
     bound: Vec<(KeyBuf, TableId, Record)>,
     /// The newest audit record found in the attribute `audit` of any item. Used only while a new leader loads the
     /// items.
@@ -73,9 +74,9 @@ impl Auditing {
         self.bound.extract_if(.., |it| it.1 == table).next().map(|it| it.2)
     }
 
-    /// Returns a copy of `item` with the audit record that waits for `key` in its attribute `audit`. None if no record
-    /// waits, or if the item would become too large. In the second case, the record is stored only as an item of its
-    /// own.
+    /// Returns a copy of `item` whose attribute `audit` holds the audit record that is attached to the write of `key`.
+    /// None if no record is attached, or if the item would become too large. In the second case, the record is stored
+    /// only as an item of its own.
     pub fn stamp(&self, key: &KeyBuf, item: &[u8]) -> Option<Vec<u8>> {
         let bound = self.bound.iter().find(|it| it.0 == *key).map(|it| &it.2);
         let record = bound.or(self.request.as_ref().filter(|_| is_node_list(key)))?;
@@ -86,8 +87,8 @@ impl Auditing {
 }
 
 impl Context {
-    /// Attaches the current request's audit record to the request's first write. No client-visible write was queued
-    /// when the request began, so the first such write in the queue belongs to the request.
+    /// Attaches the current request's audit record to the request's first write. That is the first write in the queue
+    /// that later requests can see (`shows`), because no such write was queued when the request began.
     pub fn bind_request(&mut self) {
         if self.audit.request.is_some()
             && let Some(write) = self.writes.iter().find(|it| it.shows && it.item.is_some())
@@ -123,9 +124,9 @@ impl Context {
         self.file(unfiled.into_iter().collect());
     }
 
-    /// Queues the writes for a shard's batch of audit records. Does nothing while client-visible writes are queued, or
-    /// if the batch exceeds the rate limit for denials. Returns true only if the batch is empty, or an earlier call has
-    /// already queued it.
+    /// Queues the writes for a batch of audit records that the shard `from` has sent. Does nothing while writes that
+    /// later requests can see are queued, or if the batch exceeds the rate limit for denials. Returns true only if the
+    /// batch is empty, or an earlier call has already queued it. So the call that queues the batch returns false.
     pub fn file_batch(&mut self, from: Peer, id: u64, records: Vec<Record>, now: Nanos) -> bool {
         let Some(log) = records.first().map(Record::log) else { return true };
         if self.audit.batches.get(&(from, log)) == Some(&id) {

@@ -1,11 +1,12 @@
-//! Tracks the active cluster key, and whether all drives are encrypted. Both are stored with the access keys.
+//! Tracks the active *cluster key*, which encrypts stored secrets and the archive, and whether all drives are
+//! encrypted. Both facts are stored in the system group's item `/keys`.
 //!
 //! A cluster key becomes active when it is the last key in every node's key file, so no node writes what another cannot
-//! read. In a cluster of three or more nodes, the activation may proceed without one silent node. If that node returns
-//! without the key, it serves items but uploads nothing to the archive. Secrets are wrapped (encrypted with the cluster
-//! key) when their items are written, and unwrapped when they are loaded. A system group leader that lacks the key
-//! keeps the secrets wrapped. It can list and remove them, but can neither send nor add any. It transfers its
-//! leadership to a node with the key if it can.
+//! read. In a cluster of three or more nodes, the activation may proceed although one node is silent. If that node
+//! returns without the key, it serves items but uploads nothing to the archive. Secrets are *wrapped* (encrypted with
+//! the cluster key) when their items are written, and unwrapped when they are loaded. A system group leader that lacks
+//! the cluster key keeps the secrets wrapped. Such a leader can list and remove the entries that have secrets, but it
+//! can neither send a secret nor add one. It transfers its leadership to a node with the key if it can.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl NodeEncryption {
     }
 }
 
-/// An item with secrets.
+/// An item of the system group that contains secrets, which are encrypted with the cluster key when the item is stored.
 pub(crate) trait Secrets: Clone {
     /// Calls `replace` with each secret's owner (an access key's id, or a region's name) and the secret, and stores the
     /// result. A secret stays unchanged if `replace` returns None.
@@ -108,7 +109,8 @@ pub struct Credentials {
     pub node: NodeEncryption,
     /// The last failure to activate a cluster key: the revision of the access keys at that time, and the error.
     failure: Option<(u64, String)>,
-    /// The nodes of which this leader lacks a recent report, and since when.
+    /// The ids of the nodes from which this leader has no recent report, each with the time at which the leader first
+    /// noticed that.
     silent_since: BTreeMap<[u8; 16], Nanos>,
 }
 
@@ -152,8 +154,8 @@ impl Credentials {
             .then(|| peer_of(place, ShardId(0)))
     }
 
-    /// Fails if some node has a cluster key, but no key is active yet. A new secret would then be written to the WAL
-    /// unencrypted.
+    /// Checks that a new secret may be stored now. Fails if some node has a cluster key, but no key is active yet,
+    /// because the secret would then be written to the WAL unencrypted.
     pub(crate) fn check_new_secret(
         &self,
         context: &Context,
@@ -167,10 +169,11 @@ impl Credentials {
         if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
     }
 
-    /// Whether another cluster key may become active. It may not while any secret cannot be decrypted. Nor may it while
-    /// the archive is on and this node's key file lacks the active key, because that file may have been installed by
-    /// mistake. Once the operator restored the right file, the objects archived with the mistaken key would be
-    /// unreadable. The change feeds would already have dropped the records in those objects.
+    /// Whether another cluster key may become active. It may not while this leader cannot decrypt some secret. Nor may
+    /// it while the archive is on and this node's key file lacks the active key, because that file may have been
+    /// installed by mistake. If a key from a wrong file became active, new archive objects would be encrypted with it,
+    /// and would be unreadable once the operator put the right file back. Those objects could not be written again,
+    /// because the change feeds would already have dropped their records.
     fn may_replace_key(&self, archiving: &Archiving) -> bool {
         let own = self.node.keys.ids();
         let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
@@ -216,8 +219,8 @@ impl Credentials {
         {
             result = self.activate(context, key, now);
         }
-        // Update `drives_encrypted` only after the activation. Both write the same item, and its first write carries
-        // the activation's audit record.
+        // Update `drives_encrypted` only after the activation of the cluster key. Both changes write the item `/keys`.
+        // The first write of that item carries the activation's audit record, so it must be the activation's own write.
         if drives_encrypted != self.access_keys.drives_encrypted {
             let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
             result = self.store_keys_item(context, next, now);

@@ -19,7 +19,8 @@ pub struct AccessKeys {
     pub revision: u64,
     /// The keys, in the order of their creation. From cluster version 17 on, they move to the access list.
     pub keys: Vec<AccessKey>,
-    /// The active cluster key. Since cluster version 13.
+    /// The id of the active cluster key, which encrypts the stored secrets. None if no key is active. Since cluster
+    /// version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_key: Option<KeyId>,
     /// Whether all nodes' drives are encrypted. Routers receive this with the keys. Since cluster version 13.
@@ -28,13 +29,13 @@ pub struct AccessKeys {
 }
 
 impl Credentials {
-    /// The item `/keys`, including changes that are not chosen yet.
+    /// The content of the system group's item `/keys`, including changes that are not chosen yet.
     pub fn access_keys(&self) -> &AccessKeys {
         &self.access_keys
     }
 
-    /// Encodes the access keys' item for a restore, with `keys` and `revision` in place of those in `stored`. None if
-    /// the stored revision is at least as new.
+    /// Encodes the system group's item `/keys` for a restore. The result is the existing item `stored`, with its access
+    /// keys and revision replaced by `keys` and `revision`. None if the stored revision is at least as new.
     pub fn restored_item(
         node: &NodeEncryption,
         stored: Option<Known>,
@@ -55,7 +56,7 @@ impl Credentials {
         ))
     }
 
-    /// Removes a key, if it is stored.
+    /// Removes the access key with this id. Does nothing if there is no such key.
     pub fn revoke_key(
         &mut self,
         context: &mut Context,
@@ -69,7 +70,8 @@ impl Credentials {
         if next == self.access_keys { Ok(()) } else { self.store_keys_item(context, next, now) }
     }
 
-    /// Stores the `retry_ids` setting of an access key, unless it already has that value.
+    /// Sets whether routers recognise an SDK's retries by their invocation ids, for requests with the access key `id`.
+    /// Writes nothing if the key already has that setting.
     pub fn set_retry_ids(
         &mut self,
         context: &mut Context,
@@ -87,7 +89,7 @@ impl Credentials {
         Ok(self.put(context, Entry::Key(key, grants), now)?)
     }
 
-    /// Stores the item with a new revision.
+    /// Stores `next` as the system group's item `/keys`, with a new revision.
     pub(crate) fn store_keys_item(
         &mut self,
         context: &mut Context,
@@ -102,7 +104,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// Stores a key, unless exactly this one is stored already.
+    /// Stores a new access key without policies or tags. Does nothing if an identical key is already stored. Fails if a
+    /// different key has the same id or name.
     pub fn create_key(
         &mut self,
         context: &mut Context,
@@ -113,7 +116,8 @@ impl Credentials {
         self.create_key_with(context, archiving, key, Grants::default(), now)
     }
 
-    /// The same for a key with policies or tags, which need cluster version 17.
+    /// Stores a new access key with the policies and tags in `grants`. Policies and tags need cluster version 17. Does
+    /// nothing if an identical key is already stored. Fails if a different key has the same id or name.
     pub(super) fn create_key_with(
         &mut self,
         context: &mut Context,

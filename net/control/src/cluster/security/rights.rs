@@ -1,4 +1,5 @@
-//! The [policy](crate::rights) of certificates: one item of the system group.
+//! Stores the [policy](crate::rights) that says what the holder of each certificate may do. The policy is one item of
+//! the system group.
 
 use std::sync::Arc;
 

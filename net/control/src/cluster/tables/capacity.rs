@@ -23,9 +23,9 @@ use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemSta
 /// The first and the longest interval at which a table's `CapacityNotice` is resent.
 const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
 
-/// The most partitions for which a table's `CapacityNotice` includes the sum of their weights. Summing more would stall
-/// the shard. In a larger table, each shard leads so many partitions that sharing the capacity by their count is just
-/// as accurate.
+/// The most partitions that a table may have for its `CapacityNotice` to include the sum of their weights, by which
+/// shards share out the table's capacity. Summing more weights would stall the shard. In a larger table, each shard
+/// leads so many partitions that sharing the capacity by the number of partitions is just as accurate.
 const WEIGHED_PARTITIONS_MAX: usize = 4096;
 
 /// A table's capacity, as the system group's leader sends it to the shards.
@@ -46,7 +46,8 @@ pub struct CapacityNotice {
     pub initial_burst_seconds: u64,
 }
 
-/// Whether the table's shards need a [`CapacityNotice`].
+/// Whether the table's shards need a [`CapacityNotice`]. They do if the table has a capacity setting, or if its
+/// partitions are to be split in advance for a warm throughput.
 pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
     record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
 }
@@ -68,7 +69,7 @@ fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Op
 #[derive(Debug, Default)]
 pub(crate) struct CapacityNotices {
     due: BTreeSet<(Nanos, TableId)>,
-    /// When each table's notice is due, and the interval after that.
+    /// For each table: when its next notice is due, and how many nanoseconds later the notice is to be resent.
     tables: BTreeMap<TableId, (Nanos, u64)>,
 }
 
@@ -96,7 +97,8 @@ impl CapacityNotices {
         Some(due.1)
     }
 
-    /// Makes a table's notice due at once, because this group may have a new leader or new members.
+    /// Makes the `CapacityNotice` of the group's table due at once. It is called when the group may have a new leader
+    /// or new members, whose shards may lack the notice.
     pub(crate) fn repeat_for(&mut self, catalog: &Catalog, group: GroupId) {
         let table = catalog.table_of(group).and_then(|table| catalog.get(table));
         if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
@@ -104,7 +106,7 @@ impl CapacityNotices {
         }
     }
 
-    /// Queues the orders for up to `SLICE` tables whose `CapacityNotice` is due.
+    /// Queues the orders that send each due `CapacityNotice` to its table's shards, for up to `SLICE` tables.
     pub(crate) fn send_due(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
         for _ in 0..SLICE {
             let Some(id) = self.next(now) else { return };
@@ -178,7 +180,8 @@ impl SystemState {
 const CAPACITY: &str = "capacity";
 const PARTITIONS: &str = "partitions";
 const WEIGHT: &str = "weight";
-/// The names of the throughput attributes. Each attribute is omitted if it is 0.
+/// The names of the attributes that hold the throughput fields in an encoded `CapacityNotice`. An attribute is omitted
+/// if its value is 0.
 const THROUGHPUT: [&str; 4] =
     ["read_units_max", "write_units_max", "warm_partitions", "initial_burst_seconds"];
 

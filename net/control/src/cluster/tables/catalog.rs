@@ -1,7 +1,8 @@
 //! All tables and their partitions, in the memory of the shard that leads the system group.
 //!
 //! Lookups and updates do not scan all tables or all of a table's partitions: a search takes at most logarithmic time.
-//! A caller that needs all tables or partitions should process a few in each turn, so that it does not stall the shard.
+//! A caller that needs all tables or partitions should process a few in each turn of the event loop, so that it does
+//! not stall the shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -24,8 +25,8 @@ use crate::cluster::{Context, Placement};
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub record: PartitionRecord,
-    /// The slot of the membership that is durable in the system group. No later leader of the system group creates the
-    /// group's members again from an earlier membership.
+    /// The slot, in the partition's own log, of the newest membership that the system group has stored durably. So no
+    /// later leader of the system group can see an earlier membership, and create its members again.
     pub written: Slot,
     /// The epoch of the key range that is durable in the system group. A partition's epoch rises whenever its range
     /// changes. 0 until the partition's first record is chosen.
@@ -37,7 +38,7 @@ pub(crate) struct Partition {
 pub struct Partitions {
     #[allow(clippy::vec_box, reason = "one more amid a hundred thousand must cost microseconds")]
     list: Vec<Box<Partition>>,
-    /// The number of members on each shard.
+    /// For each shard, the number of members of this table's partitions that it holds.
     holders: BTreeMap<Peer, u32>,
     /// The number of pairs of neighbours in `list` whose key ranges leave a gap or overlap.
     breaks: usize,
@@ -76,8 +77,9 @@ impl Partitions {
         self.list.push(Box::new(Partition { record, written, recorded }));
     }
 
-    /// Inserts a split's child, whose record is not stored yet, and shortens the partition before it. Returns the
-    /// child's position, or None if another partition begins at its first key.
+    /// Inserts the child partition of a split, whose record the system group has not stored yet. Shortens the key range
+    /// of the preceding partition, so that it ends where the child begins. Returns the child's index, or None if
+    /// another partition already begins at the child's first key.
     pub fn insert(&mut self, mut record: PartitionRecord) -> Option<usize> {
         let first = record.range.first().clone();
         let at = self.list.partition_point(|other| *other.record.range.first() < first);
@@ -114,11 +116,13 @@ impl Partitions {
         Some((at, old))
     }
 
-    /// Sorts the partitions if necessary, and keeps the newer of two records of one group. Returns whether each key
-    /// belongs to exactly one partition.
+    /// Repairs the list of partitions if neighbouring key ranges leave a gap or overlap: sorts the list, keeps only the
+    /// newest record of each group, and trims the overlaps. Returns whether each key then belongs to exactly one
+    /// partition.
     pub fn settle(&mut self) -> bool {
         if self.breaks > 0 {
-            // Duplicates or disorder come from an interrupted migration or split, or from partitions that share a hash.
+            // A group can be listed twice, or the list can be out of order, after an interrupted migration or split.
+            // The order can also be wrong if several partitions begin within the same key hash.
             let mut all: BTreeMap<GroupId, PartitionRecord> = BTreeMap::new();
             for Partition { record, .. } in std::mem::take(self).list.into_iter().map(|of| *of) {
                 let known = all.get(&record.group);
@@ -285,7 +289,7 @@ impl Catalog {
         Some(table)
     }
 
-    /// Notes which partition the record's group holds.
+    /// Records which table and partition the group of `record` holds, so that both can be looked up by the group's id.
     pub fn know(&mut self, record: &PartitionRecord) {
         let place = Place { table: record.table, hash: record.range.first().hash() };
         self.groups.insert(record.group, place);
@@ -296,25 +300,28 @@ impl Catalog {
         self.groups.remove(&group);
     }
 
-    /// The group's table, even if that is not completely created, or already deleted.
+    /// The id of the table that the group belongs to, even if that table is not completely created yet, or is already
+    /// deleted.
     pub fn table_of(&self, group: GroupId) -> Option<TableId> {
         self.groups.get(&group).map(|place| place.table)
     }
 
-    /// The group's table, and the index of its partition there.
+    /// The table that the group belongs to, and the index of the group's partition in that table.
     pub fn find(&self, group: GroupId) -> Option<(&Table, usize)> {
         let place = self.groups.get(&group)?;
         let table = self.tables.get(&place.table)?;
         Some((table, table.partitions.index_of(group, place.hash)?))
     }
 
-    /// The slot of the group's stored membership.
+    /// The slot, in the group's own log, of the newest membership that the system group has stored durably. None if the
+    /// group is unknown.
     pub(crate) fn written(&self, group: GroupId) -> Option<Slot> {
         let (table, index) = self.find(group)?;
         Some(table.partitions.list[index].written)
     }
 
-    /// The epoch of the group's stored key range; 0 if none is stored.
+    /// The epoch of the group's key range as the system group has stored it durably, or 0 if nothing is stored yet. A
+    /// partition's epoch rises whenever its range changes.
     pub fn recorded(&self, group: GroupId) -> u64 {
         self.find(group).map_or(0, |(table, index)| table.partitions.list[index].recorded)
     }
@@ -329,7 +336,8 @@ impl Catalog {
         is_first
     }
 
-    /// Raises the group's epoch after a split. Returns whether it has changed.
+    /// Raises the epoch of the group's key range to `epoch`, after a split has changed that range. Returns false if the
+    /// epoch was already at least as high.
     pub(crate) fn raise(&mut self, group: GroupId, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
         let is_changed = epoch > partition.record.epoch;
@@ -405,14 +413,15 @@ impl Catalog {
     /// A table's description for clients.
     pub fn describe(&self, context: &Context, table: TableId) -> Option<TableDescription> {
         let mut description = self.get(table).map(Table::describe)?;
-        // Reduce each shard number to one that every node has, because a client fails if none of the nodes that it
-        // knows has the number. A node with more shards redirects the client to the right one.
+        // Reduce each partition's shard number modulo the lowest shard count of any node, so that every node has a
+        // shard with that number. A client fails if none of the nodes that it knows has such a shard. A node with more
+        // shards redirects the client to the right shard.
         let common = context.shard_count().max(1) as u16;
         description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
         Some(description)
     }
 
-    /// The table names after this one, in order.
+    /// The table names that sort after `name`, in ascending order.
     pub fn names_after(&self, name: &str) -> impl Iterator<Item = &String> {
         let after = (Bound::Excluded(name), Bound::Unbounded);
         let names = self.names().range::<str, _>(after);
@@ -442,7 +451,8 @@ impl Catalog {
         self.settings(id).is_some_and(|it| !(it.history.is_drained && self.is_retired(id)))
     }
 
-    /// The table, of any status, whose [`retired_name`] is `name`.
+    /// The table, of any status, whose [`retired_name`] is `name`. That is the generated name under which a deleted
+    /// table stays in the catalog after it has released its own name.
     pub fn with_retired_name(&self, name: &str) -> Option<&TableRecord> {
         let id = u64::from_str_radix(name.rsplit('.').next()?, 16).ok()?;
         self.table(TableId(id)).filter(|_| retired_name(id) == name)

@@ -9,10 +9,10 @@
 //! founded in batches called *parts*, a few parts at a time. Orders to other nodes can be lost, so they are repeated
 //! until all shards have responded. A table is active when a majority of each group's initial members exist.
 //!
-//! **Rule (no wait for a minority).** Once none of a deleted table's groups can have a quorum, the table is
-//! [retired](crate::cluster::archive::retired), which frees its name. Its record stays until all shards with members
-//! have confirmed that they dropped them. The record makes every later leader repeat the drop order to a node that was
-//! absent.
+//! **Rule (no wait for a minority).** A deletion does not wait for unreachable shards. Once none of a deleted table's
+//! groups can have a quorum, the table is [retired](crate::cluster::archive::retired), which frees its name for a new
+//! table. The table's record stays until all shards with members have confirmed that they dropped them. Because the
+//! record stays, every later leader of the system group repeats the drop order to a node that was absent.
 //!
 //! A shard that has lost its WAL may have to decline to create its members, because it may have created them before,
 //! and a member id must never be reused. If a group can then have no majority, the creation is cancelled: the table is
@@ -37,11 +37,12 @@ use crate::cluster::{
     Answer, Chosen, Context, Order, Placement, SLICE, SystemState, Write, node_of,
 };
 
-/// The number of partitions in one order to a shard, if partitions are stored in items of their own.
+/// The most partitions that one order to create members covers. The limit applies only to tables whose partitions are
+/// stored as separate items of the system group.
 const PART: usize = 16;
 /// The most batches of one table's partitions (`Part`s) that are being created at a time.
 const PARTS_AT_ONCE: usize = 16;
-/// The groups of a deleted table that are checked for a quorum in one turn.
+/// The most groups of a deleted table that one turn of the event loop checks for whether they can still have a quorum.
 const CHECKED_AT_ONCE: usize = 256;
 /// How long an order may be unanswered before it is repeated. Once each group in the order has a majority of its
 /// initial members, the interval doubles with each repetition, up to `AGAIN_NANOS_MAX`.
@@ -52,7 +53,7 @@ const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
 /// confirmed.
 const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
 
-/// The time at which the order for one part of a table is repeated.
+/// The time at which the order to create or drop one batch of a table's partitions (a `Part`) is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Due {
     at: Nanos,
@@ -83,7 +84,7 @@ struct Part {
 /// A creation or deletion in progress, or an active table whose groups lack some initial members.
 #[derive(Debug, Default)]
 pub struct Change {
-    /// Whether a client waits for the response.
+    /// Whether a client is waiting for the response to this creation or deletion.
     asked: bool,
     dropping: bool,
     /// Whether this deletion cancels a creation.
@@ -115,7 +116,7 @@ impl Change {
 #[derive(Debug, Default)]
 pub struct Changes {
     pub by_table: BTreeMap<TableId, Change>,
-    /// The tables whose changes have orders to send.
+    /// The tables whose creation or deletion has further partitions to process.
     pub(crate) asking: VecDeque<TableId>,
     /// The orders to repeat, sorted by their due times.
     due: BTreeSet<Due>,
@@ -141,7 +142,8 @@ impl Changes {
         earliest([self.due.first().map(|due| due.at), reminds])
     }
 
-    /// Drops some entries, because dropping all at once would stall the shard. Returns true while more may remain.
+    /// Frees some of this state's entries, because freeing all at once would stall the shard. Returns true while more
+    /// may remain.
     pub fn free_some(&mut self) -> bool {
         self.undropped.pop_last().is_some()
             | (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
@@ -223,8 +225,9 @@ impl Changes {
         self.asking.push_back(id);
     }
 
-    /// Removes the table's record once all its members are dropped. Returns true the first time that members remain but
-    /// none of the table's groups has a quorum.
+    /// Advances a table's deletion. Once all shards have dropped their members, queues the removal of the table's
+    /// record. Returns true only once: when it first finds that some members remain, but that none of the table's
+    /// groups can have a quorum.
     fn advance_drop(
         &mut self,
         context: &mut Context,
@@ -253,8 +256,8 @@ impl Changes {
             if may_have_quorum(record, &part.waits_for) {
                 return false;
             }
-            // The group has no quorum left. Remove it from placement, so that neither a replica repair nor a drain
-            // waits for it.
+            // The group has no quorum left. Remove it from placement, so that placement does not try to repair it, and
+            // no drain waits for it.
             placement.forget(record.group);
             change.next += 1;
         }
@@ -347,7 +350,7 @@ fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) ->
 }
 
 impl SystemState {
-    /// Chooses the shards for the next `SLICE` partitions of a new table. After the table's last partition, adds the
+    /// Chooses the shards for the next `SLICE` partitions of a new table. Once all its partitions have shards, adds the
     /// table to the catalog.
     pub(crate) fn create_some(&mut self) {
         let Some(mut creation) = self.creations.queue.pop_front() else { return };
@@ -574,8 +577,8 @@ impl SystemState {
     /// Handles a shard's response that it will never create the members that an order asked for. `part` is the first
     /// group that the order covered, or None if the order was for the entire table.
     pub fn declined(&mut self, id: TableId, part: Option<GroupId>, from: Peer) {
-        // Record the refusal only while the table is being created. Once the table is active, each group has a quorum,
-        // and the missing member is replaced like a lost one.
+        // Record that the shard has declined only while the table is being created. Once the table is active, each
+        // group has a quorum, and the missing member is replaced like a lost one.
         if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
             && let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| !it.finished)
             && let Some(first) = part.or_else(|| change.parts.keys().next().copied())
@@ -610,7 +613,8 @@ impl SystemState {
         Some(())
     }
 
-    /// Advances a table's creation or deletion after one of its parts has changed.
+    /// Advances a table's creation or deletion after the state of one batch of its partitions (a `Part`) has changed.
+    /// `first` is the key that identifies the batch.
     fn advance_part(&mut self, id: TableId, first: GroupId) {
         if self.cancel_if_hopeless(id, first).is_some() {
             return;
@@ -653,14 +657,16 @@ impl SystemState {
             let founded = change.parts.is_empty();
             let active =
                 TableRecord { status: TableStatus::Active, founded, ..table.record.clone() };
-            // The status in memory changes only when this write is chosen.
+            // Update only `founded` in memory now. The table's status in memory becomes `Active` only when the write
+            // below is chosen.
             self.catalog.get_mut(id).expect("just found").record.founded = founded;
             return self.write_table(&active, Some(Chosen::Active(id)));
         }
         self.end_founding(id);
     }
 
-    /// Ends the creation of an active table once all initial members of its groups exist or are no longer expected.
+    /// Stops tracking the creation of a table that is already active, once every initial member of its groups exists or
+    /// is no longer expected.
     fn end_founding(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         let Some(change) = self.changes.by_table.get(&id) else { return };

@@ -1,7 +1,8 @@
-//! Tables from before cluster version 3, whose items contain all their partitions.
+//! Supports tables in the format from before cluster version 3, in which the table's item in the system group also
+//! contains the records of all its partitions.
 //!
-//! Once the version allows it, the leader migrates them: it writes an item for each partition, and then the table's item
-//! without them.
+//! Once the cluster version allows it, the system group's leader migrates each such table. It writes an item for each
+//! partition, and then rewrites the table's item without the partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ const WRITE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 #[derive(Debug, Default)]
 pub(crate) struct InlineTables {
     tables: BTreeSet<TableId>,
-    /// The table that is being migrated, and how many of its partitions have items.
+    /// The table that is being migrated, and how many of its partitions have been written as items of their own so far.
     taken: Option<(TableId, usize)>,
     /// Tables whose items have to be rewritten, because the membership of one of their partitions has changed.
     pub(super) dirty: BTreeSet<TableId>,
@@ -39,7 +40,7 @@ impl InlineTables {
         self.writing.remove(&table);
     }
 
-    /// When the next table may be written.
+    /// The earliest time at which the next old-format table's item may be rewritten. None if no item needs rewriting.
     pub(crate) fn write_at(&self) -> Option<Nanos> {
         (!self.dirty.is_empty()).then_some(self.written_at + WRITE_NANOS)
     }

@@ -24,13 +24,13 @@ pub struct NewTable {
     pub name: String,
     /// The table's partition key and sort key.
     pub schema: KeySchema,
-    /// The number of partitions. 0 means one for each shard of a node.
+    /// The number of partitions. 0 means as many partitions as a node has shards.
     pub partitions: u32,
     /// The creation time that the table's description will show.
     pub created_unix_millis: u64,
 }
 
-/// A new table, with the partitions that are placed so far.
+/// A table that is being created, with those of its partitions for which shards have been chosen so far.
 #[derive(Debug)]
 pub(crate) struct Creation {
     pub record: TableRecord,
@@ -50,8 +50,9 @@ impl Creation {
         let index = self.partitions.len();
         let group = GroupId(context.random() | 1);
         let (first, last) = even_range(index as u64, self.count as u64);
-        // A table description has a limited number of ranges, so that of a large table lists adjacent partitions as one
-        // range. Such partitions get their initial members on the same shards.
+        // The description of a table that clients receive has a limited number of key ranges. For a large table, it
+        // therefore lists several adjacent partitions as one range. The partitions of one such range get their initial
+        // members on the same shards.
         let place = index / partitions_a_range(self.count);
         let mut members = if index.is_multiple_of(partitions_a_range(self.count)) {
             placement.founders_beside(place, |peer| self.partitions.members_on(peer))
@@ -78,7 +79,7 @@ impl Creation {
     }
 }
 
-/// The creations, in the order of their requests.
+/// The new tables that are not in the catalog yet, in the order in which their creation was requested.
 #[derive(Debug, Default)]
 pub struct Creations {
     pub(in crate::cluster) queue: VecDeque<Creation>,

@@ -6,7 +6,8 @@
 //!                                          └── 100 ms ──┘ while one of them is still changing
 //! ```
 //!
-//! Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. A
+//! To *reconcile* a base table is to create, update and delete its derived tables until they match its indexes and
+//! stream. Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. A
 //! reconciliation's writes are logged after the change that caused them, so they are never chosen without that change.
 
 use std::collections::BTreeSet;
@@ -36,7 +37,8 @@ pub struct Deriving {
     listed: BTreeSet<TableId>,
     /// Pairs of a base table and one of its derived tables.
     by_base: BTreeSet<(TableId, TableId)>,
-    /// The base tables to reconcile now. Those in `waiting` are reconciled at `retry_at`.
+    /// The base tables whose derived tables must be created, updated or deleted now. The base tables in `waiting` are
+    /// checked again at `retry_at`.
     due: BTreeSet<TableId>,
     waiting: BTreeSet<TableId>,
     retry_at: Option<Nanos>,
@@ -74,8 +76,9 @@ impl Deriving {
         };
         self.listed.insert(id);
         self.journal.note(id);
-        // A change of a derived table does not cut its base table's retry delay short. A full disk cancels a derived
-        // table's creation, and beginning the creation again at once would flood the log.
+        // If the changed table is a derived table, and its base table is waiting for a retry, let the base table go on
+        // waiting. The change may be that a full disk has cancelled the derived table's creation. Beginning that
+        // creation again at once would flood the log.
         if base == id || !self.waiting.contains(&base) {
             self.due.insert(base);
         }
@@ -98,7 +101,7 @@ impl Deriving {
         self.generation
     }
 
-    /// The number of derived tables, and of tables that have or had features.
+    /// The number of derived tables, plus the number of base tables that have or had an index, a stream or TTL.
     pub fn listed_count(&self) -> usize {
         self.listed.len()
     }
@@ -217,7 +220,8 @@ impl SystemState {
             table.settings.feature_state = state;
             let record = table.record.clone();
             self.write_table(&record, None);
-            // Reconcile at once, so that no response shows an index as ready before its derived table is.
+            // Update the derived tables at once, so that no response shows an index as ready before its derived table
+            // is ready.
             self.reconcile(id);
         }
         Ok(())
@@ -269,7 +273,8 @@ impl SystemState {
                 is_settled = false;
                 continue;
             };
-            // Shards keep a capacity limit until they get another, so a removed limit becomes `Unmetered`.
+            // Shards keep enforcing a capacity limit until they are sent another one. So if the table had a limit and
+            // should now have none, set `Unmetered` explicitly.
             let capacity = capacity.or(table.record.capacity.map(|_| Capacity::Unmetered));
             if table.settings.derived.as_ref() != Some(&derived)
                 || table.record.capacity != capacity

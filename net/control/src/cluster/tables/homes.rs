@@ -1,5 +1,6 @@
-//! The table of transactions: its creation, and its replacement after a partition has lost its quorum. Each of its
-//! partitions is the *home* of some transactions, which means that it decides whether they commit.
+//! Creates the *table of transactions*, an internal table that stores the decisions of transactions, and replaces that
+//! table after one of its partitions has lost its quorum. Each of its partitions is the *home* of some transactions,
+//! which means that it decides whether they commit.
 //!
 //! ```text
 //!   DELETING ─► each partition stops deciding and completes its commits, or has lost its nodes
@@ -7,9 +8,9 @@
 //! ```
 //!
 //! **Rule (lasting home).** Transaction recovery releases a lock if the table that decides the lock's transaction does
-//! not exist. For a committed transaction, that would lose a write. So the table stays while any partition that can
-//! still serve has an unfinished commit. Until the table is dropped, each new leader of the system group asks the
-//! partitions again.
+//! not exist. For a committed transaction, that would lose a write. So the table of transactions is not dropped while
+//! any of its partitions that can still serve has an unfinished commit. Until the table is dropped, each new leader of
+//! the system group asks the partitions again whether they have finished.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,8 @@ use crate::cluster::{
 /// shard of a node. The limit exists because each partition's lease and expiry sweep have a small cost.
 const PARTITIONS_MAX: usize = 64;
 const GROUPS_NAMED_MAX: usize = 16;
-/// The error of DeleteTable for a healthy table of transactions.
+/// The error with which DeleteTable refuses to delete the internal table that stores the decisions of transactions,
+/// while all its partitions have a quorum.
 pub const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
     running nodes; if it has lost data nevertheless, run `forebay admin recover`, or `forebay admin replace-transactions`";
 /// How long the record of a transaction's idempotency token must be kept. A transaction may commit up to 30 s after its
@@ -47,7 +49,7 @@ pub(crate) struct HomeDrain {
     /// The partitions that have finished their transactions, each with the key range that its leader has reported. The
     /// ranges are not taken from the catalog, because the catalog may lack the latest splits.
     drained: BTreeMap<GroupId, KeyRange>,
-    /// The time at which all partitions had finished their transactions, or were lost.
+    /// The time at which the last partition finished its transactions, or was found to be lost. None until then.
     complete_at: Option<Nanos>,
 }
 
@@ -97,7 +99,8 @@ impl Lingering {
         }
     }
 
-    /// Describes, for the operator, what the table's replacement waits for.
+    /// Describes, for the operator, what the replacement of the table of transactions is waiting for. None if `id` is
+    /// not a table of transactions that is being replaced.
     pub fn describe_home_drain(
         &self,
         context: &Context,
@@ -134,11 +137,12 @@ impl Lingering {
 }
 
 impl SystemState {
-    /// Begins to replace [`HOME_TABLE`], which has this id.
+    /// Begins to replace [`HOME_TABLE`], the table that stores the decisions of transactions. `id` is that table's
+    /// current id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
         self.context.check_version(ClusterVersion::HOME_DRAINS)?;
-        // Only one deleted table of transactions can be draining at a time. An earlier one may still be draining,
-        // because `forebay recover` may have brought it back.
+        // Only one deleted table of transactions can be waiting for its transactions to finish at a time. An earlier
+        // such table may still be waiting, because `forebay recover` may have brought it back.
         if self.lingering.home_drain.is_some() {
             return Err(NotStored::Busy);
         }
@@ -159,8 +163,8 @@ impl SystemState {
         }
     }
 
-    /// Begins to replace the table of transactions for DeleteTable. Returns false, and changes nothing, unless a
-    /// partition has lost its quorum.
+    /// Handles a DeleteTable request for the table of transactions. If one of the table's partitions has lost its
+    /// quorum, begins to replace the table. Otherwise returns false, and changes nothing.
     pub fn replace_broken_home(
         &mut self,
         id: TableId,
@@ -194,7 +198,8 @@ impl SystemState {
         self.context.orders.extend(partitions.holders().map(|to| Order::Retire { to, table }));
     }
 
-    /// Drops the table at once, if it is the draining table of transactions.
+    /// If `id` is the deleted table of transactions that is still waiting for its transactions to finish or its tokens
+    /// to expire, ends the wait and drops the table at once.
     pub fn drop_home(&mut self, id: TableId, now: Nanos) {
         let Some(drain) = self.lingering.home_drain.take_if(|it| it.table == id) else { return };
         let state = match drain.tokens_expire_at() {

@@ -1,8 +1,8 @@
 //! Records each partition's members in the system group, as the groups' leaders report them.
 //!
-//! Each group's own log is authoritative, and a report from a later slot replaces the system group's record. A shard
-//! may drop a member only when that record is as new as the configuration that excludes the member. Otherwise, the old
-//! record could cause a replaced initial member to be created again.
+//! Each group's own log is the authority on its membership, and a report from a later slot replaces the system group's
+//! record. A shard may drop a removed member only when that record is at least as new as the configuration that
+//! excludes the member. Otherwise, the outdated record could cause a replaced initial member to be created again.
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::item::{Item, ItemRef, ValueRef};
@@ -32,7 +32,8 @@ pub fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
     description
 }
 
-/// The description that a new member of the partition stores.
+/// Encodes the description of the table and the partition that is sent with the order to create a new member. The
+/// member stores this description.
 pub fn member_payload(
     table: &TableRecord,
     partition: &PartitionRecord,
@@ -43,7 +44,8 @@ pub fn member_payload(
     item.to_bytes().expect("a description of three ranges is a valid item")
 }
 
-/// Narrows the range of a member's `hashes` to the boundaries in its description. None if nothing remains.
+/// Returns a member's exact key range. `hashes` is the range that the member's `description` gives as key hashes. That
+/// range is narrowed to the exact boundaries in the description, if it has any. None if the result is empty.
 pub fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option<KeyRange> {
     let [first, end] = BOUNDARIES.map(|name| match description.as_map().get(name) {
         Some(ValueRef::B(bytes)) => Separator::from_bytes(bytes),
@@ -102,7 +104,8 @@ impl SystemState {
             it.record.status == TableStatus::Active
                 || self.lingering.contains(&self.catalog, it.record.id)
         });
-        // **Rule (unknown groups).** The members of a split's child do not change before its record is chosen.
+        // **Rule (unknown groups).** Ignore the report if the system group has not stored the group's partition record
+        // yet. The members of a split's child must not change before that record is chosen.
         if !is_kept || self.catalog.recorded(group) == 0 {
             return false;
         }
@@ -131,14 +134,16 @@ impl SystemState {
         self.write_inline(now);
     }
 
-    /// Whether a shard may drop the member. `slot` is that of the newest configuration that the shard knows.
+    /// Whether a shard may delete its `member` of the group. `slot` is the slot of the group's newest configuration
+    /// that the shard knows.
     pub fn may_drop(&self, group: GroupId, member: MemberId, slot: Slot) -> bool {
         if self.catalog.table_of(group).is_some() && self.catalog.recorded(group) == 0 {
             // The group comes from a split, and its first record is not chosen yet.
             return false;
         }
         let report = self.placement.report(group);
-        // The system group's own membership is recorded only in its log.
+        // The catalog has no record of the system group's own membership, which is stored only in that group's log. So
+        // its reported membership counts as stored.
         let written = match group {
             GroupId::SYSTEM => report.map(|report| report.at.slot),
             _ => self.catalog.written(group),

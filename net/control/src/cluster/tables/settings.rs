@@ -12,7 +12,8 @@ use crate::cluster::{Chosen, Context, SystemState};
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotStored {
-    /// The settings need a newer cluster version, because older binaries would drop them when they rewrite the item.
+    /// The settings need a newer cluster version, because older binaries would drop them when they rewrite the table's
+    /// item.
     TooEarly {
         /// The active cluster version.
         active: ClusterVersion,
@@ -76,7 +77,8 @@ impl Context {
 }
 
 impl SystemState {
-    /// The table, if its item may be rewritten now.
+    /// Returns the table if its settings may be changed now. Fails if the table does not exist, is not active, or is
+    /// being restored or migrated from the old item format.
     pub(crate) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
         let is_migrating = self.catalog.is_migrating(&self.context);
         let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;

@@ -1,5 +1,5 @@
-//! Records split partitions in the system group. Every shard with a member of the parent or the child reports that
-//! partition until it is recorded.
+//! Records the results of partition splits in the system group. After a split, every shard with a member of the parent
+//! or the child keeps reporting that member's partition, until the system group has recorded it.
 //!
 //! ```text
 //!   every member's shard ── table, range, epoch, members ─► Later     not yet: report again
@@ -76,8 +76,9 @@ impl SystemState {
         }
         let Some((table, index)) = self.catalog.find(group) else { return SplitVerdict::Later };
         let known = table.partitions.get(index);
-        // After `Recorded`, the shard may tell clients to fetch the table's description, which must then list both the
-        // parent and the child. So wait until the catalog has the reported range, or a later one.
+        // After the response `Recorded`, the shard may tell clients to fetch the table's description again. That
+        // description must then list both the parent and the child. So respond `Recorded` only when the catalog has the
+        // reported key range, or a later one.
         let is_range_recorded = known.epoch > epoch || known.range == reported.range;
         let recorded = self.catalog.recorded(group);
         if is_range_recorded && recorded >= epoch {

@@ -36,7 +36,9 @@ impl Access {
         self.cache.has_list()
     }
 
-    /// Verifies a request's signature and creates its call. The error may also be the response of STS.
+    /// Verifies a request's signature, and creates the `Call` that executes the request. `Err` holds an HTTP response
+    /// to send instead. That is either an error, or the finished response to a request for STS (the AWS Security Token
+    /// Service), which needs no `Call`.
     pub(super) fn call(&mut self, request: Request, options: Options) -> Result<Call, Response> {
         let key = self.verifier.verify(&request, (self.unix_seconds)())?;
         Call::signed(request, options, key)

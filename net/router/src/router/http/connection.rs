@@ -1,5 +1,5 @@
-//! One HTTP connection. It reads a request, waits until the request's `Call` has produced a response, sends that
-//! response, and only then reads the next request.
+//! One HTTP connection. It reads a request, waits until the `Call` (the state machine that executes the request) has
+//! produced a response, sends that response, and only then reads the next request.
 
 use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
@@ -10,12 +10,14 @@ use super::latency::Begun;
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 
-/// How long an idle connection stays open. This is longer than the SDKs keep one, so that the client closes it first.
+/// How long an idle connection stays open. The AWS SDKs close their idle connections sooner, so the client closes
+/// first.
 pub(in crate::router) const IDLE_NANOS: u64 = 300 * Nanos::PER_SECOND;
-/// How long a request may take to arrive after its first byte, and a response to be sent.
+/// The time limit for receiving a request, counted from its first byte. The same limit applies to sending a response.
 pub(in crate::router) const TRANSFER_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// The pipelined input that a busy connection buffers before reading pauses, and the largest body that is read
-/// without a look at its access key.
+/// A limit with two uses. A connection that is busy with a request buffers this much pipelined input before it pauses
+/// reading. And once an arriving body exceeds this size, the router checks that the request names a known access key,
+/// without waiting for the rest of the body.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// The largest send buffer that a connection keeps for reuse.
 const KEEP_BYTES: usize = 32 * 1024;
@@ -53,7 +55,8 @@ pub(super) struct Connection {
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
     pub(super) last_throttle: Option<LastThrottle>,
-    /// Whether the head of the arriving request has been taken for a look at its access key.
+    /// Whether `take_large_head` has already returned the head of the arriving request, for the early check of its
+    /// access key.
     is_head_taken: bool,
     is_paused: bool,
 }
@@ -85,7 +88,9 @@ impl Connection {
         self.decoder.buffered_bytes()
     }
 
-    /// The arriving request without its body, once for each body that has become large.
+    /// Returns the arriving request without its body, so that its access key can be checked before the rest of the body
+    /// arrives. Returns it only once for each request, when the body has exceeded `READ_AHEAD_BYTES`. Otherwise returns
+    /// None.
     pub(super) fn take_large_head(&mut self) -> Option<Request> {
         let is_due = matches!(self.state, State::Receiving) && !self.is_head_taken;
         let request =
@@ -100,7 +105,8 @@ impl Connection {
         })
     }
 
-    /// Drops the input, and reads no more. Returns whether the caller must send the last response.
+    /// Evicts the connection: discards its buffered input, and accepts no further request. Returns true if an
+    /// unanswered request was discarded, in which case the caller must send a final error response.
     pub(super) fn dismiss(&mut self, fx: &mut Effects) -> bool {
         let is_waiting = self.has_input();
         (self.decoder, self.has_input_ended) = (Decoder::default(), true);
@@ -139,7 +145,8 @@ impl Connection {
         }
     }
 
-    /// Handles a completed send. Returns whether the connection has more to do.
+    /// Handles a completed send. Returns true if the connection must be polled again: it has buffered input, its input
+    /// has ended, or its deadline has passed.
     pub(super) fn sent(&mut self, mut buf: SendBuf, now: Nanos) -> bool {
         buf.clear();
         match buf.capacity() > KEEP_BYTES {

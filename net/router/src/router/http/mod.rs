@@ -1,4 +1,5 @@
-//! The DynamoDB API on a router thread: its connections, and the driver of [`forebay_dynamodb::Call`].
+//! Serves the DynamoDB API on a router thread. This module manages the HTTP connections, and runs each request's
+//! [`forebay_dynamodb::Call`], the state machine that executes the request.
 //!
 //! ```text
 //!   connection ─► Call ─► tasks ─► `submit`, as a native client's requests ─► shards, MemDS
@@ -7,9 +8,9 @@
 //! ```
 //!
 //! The handlers of socket events only buffer their input. [`Router::serve_http`] does the work, once in each turn of
-//! the event loop. A call's task may complete before `submit` has returned, so results reach the call through a queue
-//! instead of directly. A transaction continues after its client has disconnected, so that its locks are not held until
-//! transaction recovery releases them.
+//! the event loop. A call issues *tasks*, such as requests to shards. A task may complete before `submit` has returned,
+//! so its result reaches the call through a queue instead of directly. A transaction continues after its client has
+//! disconnected. Its locks would otherwise be held until transaction recovery releases them.
 
 pub(super) mod access;
 mod admit;
@@ -54,7 +55,7 @@ const TURN_BYTES: usize = 256 * 1024;
 const SMALL_BYTES: usize = 4 * 1024;
 /// The most memory that one thread holds in requests and responses. Beyond this, new work gets status 503.
 pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The most names of unknown JSON members that one thread logs.
+/// The most names of unknown JSON fields in requests that one thread logs.
 const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
@@ -73,11 +74,11 @@ fn call_time(now: Nanos) -> Nanos {
 pub(super) struct Http {
     pub(super) options: Options,
     pub(super) is_https: bool,
-    /// The access keys. None in `dev`, which accepts any credentials.
+    /// The access keys. None in `forebay dev`, which accepts any credentials.
     pub(super) access: Option<Access>,
-    /// The faults to inject. Only `dev` has them, and it serves the API on one thread.
+    /// The faults to inject. Only `forebay dev` injects faults, and it serves the API on a single thread.
     pub(super) faults: Option<Faults>,
-    /// The wall clock. None while the API is not served.
+    /// A function that reads the wall clock, in microseconds since 1970. None while the DynamoDB API is not served.
     pub(super) unix_micros: Option<fn() -> u64>,
     pub(super) health: health::Health,
     pub(super) drain: Arc<Drain>,
@@ -85,7 +86,7 @@ pub(super) struct Http {
     /// New connections that exceed the connection limit, and are to be rejected.
     refused: Vec<ConnId>,
     pub(super) allowed_origins: Vec<http::Origin>,
-    /// The unknown JSON members of requests that have already been logged.
+    /// The names of the unknown JSON fields in requests that this thread has already logged.
     ignored_members: BTreeSet<String>,
     /// The connections, indexed by slot.
     connections: Vec<Option<Box<Connection>>>,
@@ -96,11 +97,15 @@ pub(super) struct Http {
     /// these calls fail, so that none reaches the new cluster.
     stale_calls: HashSet<ConnId>,
     pub(super) door: Door,
-    /// [`Door::is_jammed`] after the last turn, for the handshaker.
+    /// Whether this thread had a backlog of new connections after the last turn of its event loop
+    /// ([`Door::is_jammed`]). The code that performs TLS handshakes reads this flag, and starts no handshake while it
+    /// is set.
     pub(super) is_jammed: Arc<AtomicBool>,
-    /// The results of calls' tasks, each with its connection and its task's index.
+    /// The results of the tasks that calls have issued, such as requests to shards. Each entry has the call's
+    /// connection, the task's index within the call, and the result.
     completions: VecDeque<(ConnId, usize, Completion)>,
-    /// Large requests to shards that exceeded their turn's budget, each with its caller.
+    /// Large requests to shards that wait for a later turn of the event loop, because their own turn had used up its
+    /// budget of bytes. Each has the `Caller` that gets its reply.
     unsent: VecDeque<(Caller, NativeRequest)>,
     sleeps: Vec<(Nanos, ConnId, usize)>,
     held_bytes: usize,
@@ -109,9 +114,11 @@ pub(super) struct Http {
     /// The connections whose calls have moved to the worker thread. The value is 0 while the connection is open. After
     /// the connection has closed, the value is the bytes that its call still contributes to `held_bytes`.
     offloaded: HashMap<ConnId, usize>,
-    /// The memory that the worker's jobs hold. Jobs can outlive their connections.
+    /// The bytes of memory that the worker thread's jobs hold. They are counted separately, because a job can outlive
+    /// its connection.
     job_bytes: usize,
-    /// The bytes handled so far, which count towards [`TURN_BYTES`].
+    /// The bytes handled so far in the current phase of this turn of the event loop. Each phase has a budget of
+    /// [`TURN_BYTES`].
     turn_bytes: usize,
     sweep_at: Nanos,
     slow: SlowLog<latency::SlowCall>,
@@ -173,8 +180,8 @@ impl Http {
         }
     }
 
-    /// Handles the end of a connection's input. Returns true for an HTTP connection, which still gets the responses to
-    /// its requests.
+    /// Handles a client's closing of its sending side of the connection. Returns true if `conn` is an HTTP connection.
+    /// Such a client still gets the responses to the requests that it has already sent.
     pub(super) fn input_ended(&mut self, conn: ConnId, now: Nanos) -> bool {
         self.note_hangup(conn, now);
         let ended = self.update(conn, |connection| connection.has_input_ended = true);
@@ -196,7 +203,8 @@ impl Http {
         }
     }
 
-    /// The call that the connection has begun, and how its response is sent.
+    /// Returns the running `Call` of the connection, and the HTTP framing with which its response must be sent. Also
+    /// finds a transaction that continues after its connection has closed.
     fn call(&mut self, conn: ConnId) -> Option<(&mut Call, Framing)> {
         match self.orphans.iter().position(|(id, ..)| *id == conn) {
             Some(at) => Some((&mut *self.orphans[at].1, Framing::default())),
@@ -305,7 +313,7 @@ fn out_of_memory() -> Response {
 }
 
 impl Router {
-    /// Advances every HTTP connection and call as far as this turn's budget allows.
+    /// Advances every HTTP connection and call, as far as the budget of bytes for this turn of the event loop allows.
     pub(super) fn serve_http(&mut self, fx: &mut Effects) {
         let now = self.now;
         self.http.run_timers(now);
@@ -378,7 +386,8 @@ impl Router {
             }
             Method::Get => Err(Response::unavailable("No MemDS server is ready yet")),
             Method::Post if let Some(refusal) = self.refuse_unread(conn, &request, verdict) => {
-                // Refusals must not use up the turn, or no request would be read at all.
+                // A request that is rejected unparsed does not count towards this turn's budget of bytes. Rejections
+                // could otherwise use up every turn, and no request would be served.
                 self.http.turn_bytes -= body_bytes;
                 Err(refusal)
             }
@@ -460,7 +469,7 @@ impl Router {
         }
     }
 
-    /// Sends the deferred requests, up to one turn's budget.
+    /// Sends the large requests to shards that earlier turns of the event loop have deferred, up to `TURN_BYTES` bytes.
     fn send_unsent(&mut self) {
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES
@@ -500,7 +509,8 @@ impl Router {
         if table != 0 {
             self.http.door.uses_table(caller.conn, table);
         }
-        // A write's wait for this thread counts towards the time that it may queue on its shard.
+        // A shard limits how long a write may wait in queues. Move the write's arrival time back by the time that it
+        // has already waited for this router thread, so that this wait counts towards the limit.
         if caller.writes_item() {
             let begun = self.http.get(caller.conn).and_then(|it| it.begun);
             caller.asked_at =

@@ -23,7 +23,7 @@ use super::{Http, TURN_BYTES};
 use crate::lane::Waker;
 use crate::machine::{ConnId, Effects};
 
-/// The body size above which work goes to the worker.
+/// The body size above which a request or a response is processed on the worker thread instead of the event loop.
 const LARGE_BYTES: usize = 128 * 1024;
 
 type Job = Box<dyn FnOnce(&mut State) -> Continuation + Send>;
@@ -90,7 +90,8 @@ impl Http {
         bytes > LARGE_BYTES && self.worker.is_some()
     }
 
-    /// Runs `job` on the worker, and counts `bytes` as held by it. The event loop then runs `then` with the result.
+    /// Runs `job` on the worker thread. `bytes` is the memory that is counted for the job until it ends. Afterwards,
+    /// the event loop runs `then` with the job's result.
     pub(super) fn offload<T: Send + 'static>(
         &mut self,
         bytes: usize,
@@ -115,7 +116,8 @@ impl Http {
         });
     }
 
-    /// The signature is checked first, because a small body can take seconds to decompress.
+    /// Verifies, decompresses and parses a request on the worker thread, and then begins the request's call. The
+    /// signature is checked first, because even a small body can take seconds to decompress.
     pub(super) fn parse_on_worker(&mut self, conn: ConnId, mut request: Request, framing: Framing) {
         let (bytes, options) = (super::body_bytes(&request), self.options);
         let verified_at = self.access.as_ref().map(|access| (access.unix_seconds)());
@@ -186,7 +188,8 @@ impl Router {
         });
     }
 
-    /// Handles the worker's results, until they have used this turn's budget for requests to the shards.
+    /// Handles the results of the worker thread's finished jobs. Stops once the requests that these results send to
+    /// shards have reached `TURN_BYTES`, and leaves the remaining results for the next turn of the event loop.
     pub(super) fn take_results(&mut self, fx: &mut Effects) {
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES {

@@ -1,5 +1,6 @@
-//! A node's threads for the archive. The pump, which uploads the partitions' changes, has a different thread than the
-//! archive's maintenance, because a verification sorts for seconds at a time and would hold up the uploads.
+//! A node's threads for the archive. The *pump* uploads the partitions' changes. It runs on a different thread than the
+//! archive's maintenance, because the maintenance's verifications sort data for seconds at a time, which would hold up
+//! the uploads.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -52,9 +53,9 @@ pub(super) struct Target {
 }
 
 enum Order {
-    /// Archive a table that is being deleted, and then notify the system group's leader.
+    /// Upload the last writes of a table that is being deleted, and then notify the system group's leader.
     Flush { table: u64, stopped: oneshot::Receiver<()> },
-    /// Archive everything, and end.
+    /// Upload all remaining changes, and then end the thread.
     Finish,
 }
 
@@ -65,7 +66,8 @@ pub(super) struct Workers {
     report: Arc<Report>,
     orders: mpsc::UnboundedSender<Order>,
     pump_ended: Receiver<()>,
-    /// Stop signals. Dropping them ends the restores, tasks and verifications.
+    /// The stop signals of two threads: one runs restores and this node's tasks of distributed jobs, and the other runs
+    /// verifications. Dropping the senders ends both threads.
     _jobs: [oneshot::Sender<()>; 2],
     /// The stop signals of the threads for archive maintenance and for backup jobs. Dropping the senders ends those
     /// threads. None unless this node leads the system group.
@@ -235,8 +237,9 @@ async fn pump(
     report: &Report,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
-    // The pump and the flushes of deleted tables all use this one handle. A handle must claim the cluster's folder in
-    // the archive before it uploads, and a new handle would read the entire catalog before its first claim.
+    // The pump and the uploads of deleted tables' last writes all share this one handle to the archive. Before a handle
+    // uploads, it must claim the cluster's folder in the archive. A new handle would read the entire catalog before its
+    // first claim, which sharing avoids.
     let archive = target.open();
     let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
@@ -292,7 +295,8 @@ async fn verify(
     Ok(())
 }
 
-/// Tries until the archive has the table's last writes.
+/// Uploads a deleted table's last writes to the archive, and retries until that succeeds. `places` limits how many
+/// tables are uploaded concurrently.
 async fn keep_flushing(target: &Target, archive: &Archive, table: u64, places: &Semaphore) {
     for attempt in 0_u64.. {
         let place = places.acquire().await;
@@ -332,8 +336,8 @@ async fn maintain(
 }
 
 async fn delete_staging_files(target: &Target) {
-    // Wait an hour before the first search, because a search cannot be cancelled. If the system group's leadership
-    // keeps moving between nodes, no node then starts a search.
+    // Wait an hour before the first search for staging files, because a search cannot be cancelled. If the system
+    // group's leadership keeps moving between nodes, the wait prevents each new leader from starting another search.
     tokio::time::sleep(STAGING_PERIOD / 24).await;
     loop {
         let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);

@@ -20,7 +20,8 @@ use crate::backup::system::{Backoff, unexpected};
 use crate::backup::{Result, SystemClient};
 use crate::runtime::{CallError, Reply, Request};
 
-/// The size at which a batch is complete. The item that reaches it is included.
+/// The size in bytes at which a batch is complete. The item that makes the batch reach this size is still part of the
+/// batch.
 const BATCH_BYTES: usize = 128 * 1024;
 /// The most batches in flight. With items of the maximum size, this many batches take half of the memory that a shard
 /// allows for waiting requests.
@@ -35,7 +36,7 @@ const DIGEST_SEGMENTS: u64 = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
-    /// Each item's hash, and where it is in `bytes`.
+    /// Each item's key hash, and the item's byte range in `bytes`.
     items: Vec<(u64, std::ops::Range<usize>)>,
     /// The restore's progress once this batch is stored.
     prefix: Prefix,
@@ -46,7 +47,8 @@ impl Batch {
         Batch { prefix, ..Batch::default() }
     }
 
-    /// Adds an item. If that fills the batch, returns it and begins the next one.
+    /// Adds an item to the batch. If the batch is then full, returns the full batch, and replaces `self` with the next,
+    /// empty batch.
     pub(crate) fn add(&mut self, key: KeyRef<'_>, item: &[u8]) -> Option<Batch> {
         self.items.push((key.hash(), self.bytes.len()..self.bytes.len() + item.len()));
         self.bytes.extend_from_slice(item);
@@ -74,7 +76,7 @@ pub(crate) async fn under_shared_lease<T>(
     }
 }
 
-/// Sends the loads and digest requests of a restore to its closed table.
+/// Sends a restore's load requests and digest requests to the new table, which is still closed to clients.
 pub(crate) struct Loader<'a> {
     cluster: &'a SystemClient,
     lease: &'a Lease<'a>,
@@ -87,7 +89,8 @@ impl<'a> Loader<'a> {
         Ok(Loader { cluster, lease, description: RefCell::new(description.into()) })
     }
 
-    /// Stores the batches, and advances the job's progress in their order.
+    /// Writes the batches to the table, several at a time. The job's progress advances in the order of the batches,
+    /// even if their writes complete in another order. `show` is called with the number of items loaded so far.
     pub(crate) async fn load(
         &self,
         batches: impl Stream<Item = Result<Batch>>,
@@ -154,8 +157,8 @@ impl<'a> Loader<'a> {
         Ok(prefix)
     }
 
-    /// Pauses after an error. Unless the error was throttling, reads the table's description again, because partitions
-    /// split.
+    /// Pauses before the retry of a failed request. Unless the error was throttling, also reads the table's description
+    /// again, because a partition may have split.
     async fn recover(
         &self,
         error: CallError,
@@ -171,7 +174,8 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Makes the leaders read every item in this hash range, and returns the items' count and digest.
+    /// Makes the partitions' leaders read every item whose key hash is in the inclusive range from `first` to `last`.
+    /// Returns the count and the digest of those items.
     pub(crate) async fn read_digest(
         &self,
         (first, last): (u64, u64),

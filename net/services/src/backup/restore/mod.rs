@@ -43,7 +43,7 @@ pub use job::{Job, Occupant, Prefix};
 pub use ranges::{Delegated, delegate, withdraw};
 pub use runner::{run_restores, serve_restores};
 
-/// The most batches that wait for the loader.
+/// The most batches of items that may wait in the channel between the `Feeder` and the `Loader`.
 const QUEUED_BATCHES: usize = 32;
 
 /// The current step of a restore.
@@ -51,7 +51,7 @@ const QUEUED_BATCHES: usize = 32;
 pub enum Step {
     /// The restore writes the items.
     Loading,
-    /// The nodes read the items back.
+    /// The nodes read the loaded items back, so that their digest can be compared with the source's.
     Verifying,
 }
 
@@ -91,11 +91,12 @@ pub async fn create_closed(
     }
 }
 
-/// A source's items, which a [`Feeder`] has prepared.
+/// The receiving end for the items of a restore's source. A [`Feeder`] rebuilds the items from the archive, and sends
+/// them in batches.
 pub struct Reader {
     /// The count, size and digest of all items.
     pub totals: Totals,
-    /// Tells the feeder which items to skip.
+    /// Tells the feeder which items are already loaded, so that it skips them.
     start: oneshot::Sender<Prefix>,
     batches: mpsc::Receiver<Batch>,
     feeding: Shared<LocalBoxFuture<'static, Result<()>>>,
@@ -110,7 +111,8 @@ pub struct Feeder {
 }
 
 impl Feeder {
-    /// Sends the source's items to the reader. For `show`, see [`Source::replay`].
+    /// Rebuilds the source's items from the archive, and sends them to the `Reader`. `show` is called with the number
+    /// of bytes downloaded so far, as in [`Source::replay`].
     pub async fn run(self, archive: Archive, source: Source, show: impl FnMut(u64)) -> Result<()> {
         let replay = source.replay(&archive, show).await?;
         let _ = self.prepared.send(replay.totals());
@@ -131,7 +133,8 @@ impl Feeder {
 }
 
 impl Reader {
-    /// Replays all of `source` on a thread of its own, and waits until the totals are known.
+    /// Starts rebuilding the items of `source` from the archive, on a new thread. Returns the reader once the count,
+    /// size and digest of all items are known.
     pub async fn open(
         access: &Access,
         source: Source,
@@ -143,7 +146,8 @@ impl Reader {
         .await
     }
 
-    /// Waits until the totals are known. `run` calls [`Feeder::run`], on any thread.
+    /// Creates a `Feeder` and passes it to `run`, which must call [`Feeder::run`] and may do so on any thread. Returns
+    /// the matching reader once the count, size and digest of all items are known.
     pub async fn prepare<F: Future<Output = Result<()>> + 'static>(
         run: impl FnOnce(Feeder) -> F,
     ) -> Result<Reader> {
@@ -157,7 +161,8 @@ impl Reader {
         }
     }
 
-    /// The items after `loaded`. If the feeder fails, its error comes last.
+    /// Returns a stream of the batches of items that follow the already `loaded` ones. If the feeder fails, its error
+    /// is the stream's last element.
     fn into_batches(self, loaded: Prefix) -> impl Stream<Item = Result<Batch>> {
         let Reader { start, mut batches, feeding, .. } = self;
         let _ = start.send(loaded);
@@ -196,7 +201,8 @@ async fn complete_under(
         let loader = Loader::new(cluster, &lease).await?;
         loader.load(reader.into_batches(loaded), |items| show(Step::Loading, items)).await?;
         let read = loader.read_digest(ALL_HASHES, |items| show(Step::Verifying, items)).await?;
-        // If the digests differ, the next run loads every item again.
+        // If the table's digest differs from the source's, reset the progress, so that the next attempt loads every
+        // item again.
         compare(read, totals).inspect_err(|_| lease.job.borrow_mut().loaded = Prefix::default())
     };
     conclude(&lease, work).await?;

@@ -1,4 +1,5 @@
-//! The restore of a large table: one node holds the lease and coordinates, and all nodes load.
+//! The restore of a large table. One node holds the restore job's lease and coordinates the work. All nodes load items,
+//! in tasks that each cover one key range.
 //!
 //! ```text
 //!   pin ─► regroup the log ─► a task loads each key range ─► tasks read the digests back ─► compared ─► opened
@@ -60,9 +61,9 @@ pub(super) async fn coordinate(
         recipe.check_snapshot(sum(of_snapshot)).map_err(of_job)?;
         let loaded = sum(loaded);
         lease.unshare();
-        // The digest tasks carry a random id, which is stored in the job. An earlier copy of this cluster lacks that id
-        // and chooses another. The copy thus cannot mistake the digests that the original has stored in the archive for
-        // its own.
+        // The digest tasks carry a random id, which is stored in the job. A clone of this cluster that was made before
+        // the id was stored chooses another id. The clone thus cannot mistake the digests that the original cluster has
+        // stored in the archive for its own.
         let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
         let check = known.unwrap_or_else(|| work.archive.runtime().random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
@@ -134,7 +135,8 @@ pub(crate) async fn digest(
 /// The result of [`delegate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delegated {
-    /// The table is small, or the nodes cannot read its archive. The caller must restore it.
+    /// The nodes do not restore the table, because it is small or they cannot read its archive. The caller must restore
+    /// it.
     Declined,
     /// The nodes have restored the table, and it is open to clients. The field is the number of items. It is None if
     /// the caller did not see the job's status in the last seconds of the restore, because that status is deleted with

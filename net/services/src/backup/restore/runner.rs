@@ -1,4 +1,5 @@
-//! Runs the restores that are left to the nodes. Every node polls for them, and a lease decides which node runs each.
+//! Runs the restore jobs that are meant for the cluster's nodes rather than for the `forebay restore` command. Every
+//! node polls for these jobs, and a lease on each job decides which node runs it.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -21,14 +22,15 @@ const LIST_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed request for the list of restore jobs. The pause is long because a system group's leader of
 /// an older release rejects every such request.
 const REJECTED_PAUSE: Duration = Duration::from_secs(10);
-/// How long a node waits, for each restore that it already runs, before it takes another. The least busy node thus
-/// takes the next one.
+/// How long a node waits before it takes another restore job, multiplied by the number of restores that it already
+/// runs. The least busy node thus takes the next job.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
-/// The most polls that a node waits before it retries a restore that has failed on it, while the job is still leased.
-/// The node keeps the job in its scheduler meanwhile. If each failing node dropped the job and left it to the next one,
-/// no node would ever report the job as stalled.
+/// After a restore has failed on a node, the node retries it once the job's lease has ended, or at the latest after
+/// this many polls of the job list. The node keeps the job in its scheduler meanwhile. If each failing node instead
+/// dropped the job and left it to another node, no node would ever report the job as stalled.
 const LEASED_LISTS_MAX: u32 = 30;
-/// The approximate cost of loading an item, relative to verifying it.
+/// How many times more work it is, approximately, to load an item than to verify it. This weights the two steps in a
+/// restore's reported progress.
 const LOAD_WEIGHT: u64 = 9;
 
 /// Runs this node's share of the restores, with `run_restores`. Each small restore reads the archive on a thread of its

@@ -1,4 +1,5 @@
-//! Writes the audit records of table requests, and of the admin commands that [`AdminCommand::operation`] marks.
+//! Builds the audit records of table requests, and of the admin commands that [`AdminCommand::operation`] declares to
+//! be audited.
 //!
 //! An audit record gets only the fields that this module names explicitly. A whole command is never recorded, because
 //! commands can contain secrets, and split points contain items' keys.
@@ -48,7 +49,7 @@ fn always(action: &str, table: &str, detail: &str) -> Described {
     Some((Recorded::Always, Record::new(action, table, detail)))
 }
 
-/// Finds the names for a request's ids.
+/// Translates the ids in a request, such as table and group ids, into names for its audit record.
 struct Names<'a> {
     lead: Option<&'a SystemState>,
     groups: &'a Groups,
@@ -56,7 +57,8 @@ struct Names<'a> {
     is_from_node: bool,
 }
 
-/// The audit record of a request, and when to record it. None if the request is malformed, or changes nothing.
+/// Builds a request's audit record, together with the `Recorded` value that says under which conditions the record is
+/// stored. Returns None if the request is malformed, or changes nothing.
 pub(super) fn describe(
     kind: Kind,
     payload: &[u8],
@@ -109,7 +111,7 @@ fn table_name(item: &[u8]) -> Option<String> {
     Some(TableRecord::from_item(ItemRef::validate(item).ok()?).ok()?.name)
 }
 
-/// The settings that differ, with their new values. Tags are listed by key only.
+/// Lists the settings that differ between `old` and `new`, with their new values. Tags are listed by key only.
 fn differences(old: &TableSettings, new: &TableSettings) -> String {
     let shown = |it: &TableSettings| {
         let indexes = Vec::from_iter(it.features.indexes.iter().map(|index| index.name.as_str()));
@@ -248,8 +250,8 @@ impl Names<'_> {
             AdminCommand::MoveLeader { group, to } => {
                 let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));
                 let to = address.map_or(to.to_string(), |it| it.to_string());
-                // After a restart, the canary moves a leader of its own table back to each shard. Those leader
-                // transfers are not recorded.
+                // The canary is the cluster's own test client. After a restart, it transfers leadership of its table's
+                // groups so that each shard leads one again. Those leader transfers are not recorded.
                 about(self.table_of(group), &format!("group {group} to {to}"))
                     .filter(|it| !self.is_from_node || it.1.table != CANARY_TABLE)
             }

@@ -34,21 +34,23 @@ const PAGE_RECORDS: usize = 128;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Recorder {
     pub(in crate::shard) is_on: bool,
-    /// The Unix time in milliseconds at zero of the shard's clock. It follows corrections of the wall clock.
+    /// The Unix time in milliseconds at which the shard's monotonic clock read zero. The value is updated when the wall
+    /// clock is corrected.
     pub(in crate::shard) unix_millis_at_zero: u64,
-    /// One outbox for each [`Log`].
+    /// One queue of outgoing records for each of the two audit logs ([`Log`]): accepted requests, and denied or failed
+    /// ones.
     outboxes: [Outbox; 2],
     last_id: u64,
     /// The record of the request whose handler is running.
     pub(super) running: Option<Record>,
-    /// The error in the running handler's response, if it has failed.
+    /// The error that the running handler has put in its response. None if the handler has not failed.
     pub(super) failure: Option<Rejected>,
 }
 
 #[derive(Debug, Default)]
 struct Outbox {
     queue: Queue,
-    /// The batch that is not confirmed yet, with its id.
+    /// The batch that was sent to the system group's leader and is not confirmed yet, with the batch's id.
     sent: Option<(u64, Vec<Record>)>,
     repeat_at: Nanos,
 }
@@ -97,7 +99,7 @@ fn is_repeated(code: ErrorCode) -> bool {
 }
 
 impl Shard {
-    /// Runs a request's handler once, and records what it does.
+    /// Runs a request's handler once, and makes an audit record if the request is one that the audit log records.
     pub(in crate::shard) fn run_audited(
         &mut self,
         caller: Caller,
@@ -112,7 +114,8 @@ impl Shard {
             }
             None => self.call_handler(caller, payload, None),
         };
-        // The sender is kept with the waiting request, because its connection may close meanwhile.
+        // If the request has to wait, save the sender's identity with it. The audit record needs that identity, and the
+        // connection may close during the wait.
         Ok(match outcome.or_else(Outcome::wait_if_temporary)? {
             Outcome::Wait(wait, _) => {
                 Outcome::Wait(wait, Some(Box::new(Progress::Audited(sender))))
@@ -268,7 +271,8 @@ impl Control {
             if outbox.sent.is_some() && now < outbox.repeat_at {
                 continue;
             }
-            // Batch ids follow the wall clock, so that they differ from the ids that this shard used before a restart.
+            // Batch ids are derived from the wall clock, so that they differ from the ids that this shard used before a
+            // restart.
             *last_id = groups.unix_micros().max(*last_id + 1);
             let (id, records) =
                 outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();

@@ -27,7 +27,7 @@ use crate::backup::{Result, Source, SystemClient};
 
 const LEASE_MILLIS: u64 = 6_000;
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// A margin for the difference between the nodes' clocks.
+/// A safety margin for the difference between the nodes' wall clocks.
 const CLOCK_MARGIN_MILLIS: u64 = 1_000;
 /// How long a restore waits when its target's name belongs to a table that is still being created or deleted.
 const NAME_PATIENCE: Duration = Duration::from_secs(10);
@@ -36,10 +36,10 @@ const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// runs it.
 const NEGLECT_MILLIS: u64 = 30_000;
 
-/// A restore's progress: it describes the first items of the table, in key order, up to `last_key`.
+/// A restore's progress, as a prefix of the table's items in key order: all items up to and including `last_key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prefix {
-    /// The key of the last of these items. Empty if there is none.
+    /// The key of the last item in the prefix. Empty if the prefix has no items.
     pub last_key: Vec<u8>,
     /// The number of items.
     pub items: u64,
@@ -53,7 +53,7 @@ pub struct Job {
     /// Whether the cluster's nodes run the job: any node takes it while no process holds its lease. If false, only the
     /// `forebay restore` command runs the job.
     pub is_for_nodes: bool,
-    /// The items that are certainly loaded.
+    /// The first items of the source, in key order, that are known to be loaded into the new table.
     pub loaded: Prefix,
     /// The error of the job's last attempt, if another attempt would fail in the same way. The nodes do not retry a job
     /// that has such an error.
@@ -79,7 +79,8 @@ pub(super) struct Ranges {
     pub(super) permille: u64,
     /// The number of items, once all are loaded.
     pub(super) items: Option<u64>,
-    /// A random id of the verification of the loaded items.
+    /// A random id that identifies the verification of the loaded items. The tasks that read the table's digests carry
+    /// this id.
     pub(super) check: Option<u64>,
     /// The error that ended the last attempt of the restore. The next attempt clears it.
     pub(super) error: Option<BackupError>,
@@ -118,7 +119,8 @@ impl Job {
         serde_json::to_string(self).expect("plain data serializes")
     }
 
-    /// Whether a node should take the job. `unix_millis` is the system leader's clock.
+    /// Whether a node should take the job: it is meant for the nodes, has not failed permanently, and is not leased.
+    /// `unix_millis` is the current time on the clock of the system group's leader.
     pub fn waits_for_a_node(&self, unix_millis: u64) -> bool {
         let is_free = has_ended(self.lease_until_unix_millis, unix_millis);
         self.is_for_nodes && self.failure.is_none() && is_free
@@ -129,8 +131,9 @@ fn has_ended(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis < now_unix_millis || is_far_ahead(until_unix_millis, now_unix_millis)
 }
 
-/// Whether a lease's end is implausibly far in the future, as after a wrong clock. An open table then rejects the loads
-/// with that deadline for longer than any request stays in flight.
+/// Whether a lease's end is implausibly far in the future, as when a wrong clock has set it. A table that is open to
+/// clients rejects a load request whose deadline is that far ahead. It keeps doing so for longer than any request stays
+/// in flight, so such a lease need not be waited out.
 fn is_far_ahead(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis > now_unix_millis + 2 * LEASE_AHEAD_MILLIS_MAX
 }
@@ -152,14 +155,15 @@ pub enum Occupant {
     None,
     /// The name belongs to a table whose restore is unfinished, and which is still closed to clients.
     Unfinished(Job),
-    /// A table whose restore is complete.
+    /// The name belongs to a table whose restore is complete.
     Restored(Restore),
-    /// Any other table.
+    /// The name belongs to any other table.
     Other,
 }
 
 impl SystemClient {
-    /// Finds the table that has this name. Waits a while for a creation or a deletion to end.
+    /// Finds out which kind of table, if any, has this name. If that table is being created or deleted, waits up to
+    /// `NAME_PATIENCE` for that to end.
     pub async fn occupant(&self, name: &str) -> Result<Occupant> {
         let deadline = self.runtime().elapsed() + NAME_PATIENCE;
         while self.runtime().elapsed() < deadline {
@@ -186,7 +190,7 @@ pub(crate) struct Lease<'a> {
     pub(super) cluster: &'a SystemClient,
     pub(crate) table: u64,
     revision: Cell<u64>,
-    /// The job as the next renewal will store it.
+    /// The local copy of the job, including its progress. The next renewal of the lease stores this copy.
     pub(crate) job: RefCell<Job>,
     /// Whether another process holds the lease, and this process only executes one of the job's tasks under it.
     pub(super) is_borrowed: bool,
@@ -218,7 +222,9 @@ impl<'a> Lease<'a> {
         Lease::take_if(cluster, name, Job::waits_for_a_node).await
     }
 
-    /// Takes the job if `is_wanted` accepts it. `is_wanted` also gets the system leader's time.
+    /// Takes the lease on the restore job of the table `name`, if `is_wanted` returns true. `is_wanted` gets the job,
+    /// and the time of the system group's leader in Unix milliseconds. Returns None if there is no job, or if it is not
+    /// wanted.
     async fn take_if(
         cluster: &'a SystemClient,
         name: &str,
@@ -289,7 +295,8 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Lets tasks load under the lease. Call it before [`Lease::keep`].
+    /// Allows the job's tasks, which run on all nodes, to load items under this lease. Call this before
+    /// [`Lease::keep`].
     pub(crate) async fn share(&self) -> Result<()> {
         self.job.borrow_mut().is_shared = true;
         self.renew().await
@@ -327,7 +334,7 @@ impl<'a> Lease<'a> {
         self.in_doubt_until_unix_millis.update(|until| until.max(deadline_unix_millis));
     }
 
-    /// Records the progress and renews the lease, until that fails.
+    /// Periodically stores the job's progress and renews the lease. Returns only when a renewal fails, with that error.
     pub(crate) async fn keep(&self) -> BackupError {
         loop {
             self.cluster.runtime().sleep(RENEW_INTERVAL).await;
@@ -347,7 +354,8 @@ impl<'a> Lease<'a> {
         Ok(())
     }
 
-    /// Waits until no load can take effect any more.
+    /// Waits until no load request with an unknown outcome can take effect any more, because the deadlines of all such
+    /// requests have passed.
     pub(crate) async fn outlast_doubts(&self) {
         let end = awaited_end(self.in_doubt_until_unix_millis.get(), self.now_unix_millis())
             + CLOCK_MARGIN_MILLIS;
