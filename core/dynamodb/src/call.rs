@@ -455,9 +455,14 @@ impl Call {
     }
 
     fn start(&mut self) -> Step {
-        let next = self.operation.start(&self.context);
+        let mut next = self.operation.start(&self.context);
+        let tagged_before = self.context.tagged_table_id;
         if let Some(step) = self.objection(next.is_ok()) {
             return step;
+        }
+        // A request about backups must carry the id of the table whose tags the decision has just read.
+        if self.context.tagged_table_id != tagged_before && self.context.tables.is_empty() {
+            next = self.operation.start(&self.context);
         }
         let is_stale = next.is_err();
         let mut step = self.step(next, is_stale);

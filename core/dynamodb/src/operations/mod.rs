@@ -95,7 +95,7 @@ pub(crate) struct Context {
     pub(crate) index: Option<IndexTable>,
     /// Of those tables that have indexes.
     pub(crate) index_keys: Vec<(TableId, Arc<[IndexKey]>)>,
-    /// The id of the first table whose tags the caller's policies have read.
+    /// The id of the last table whose tags the caller's policies have read.
     pub(crate) tagged_table_id: Option<u64>,
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct Asker<'a> {
     pub(crate) is_valid: bool,
     /// The steps that the decisions have taken so far.
     pub(crate) steps: Cell<usize>,
-    /// The id of the first table whose tags a decision has read.
+    /// The id of the last table whose tags a decision has read. A restore asks about its source last.
     pub(crate) tagged_table_id: Cell<Option<u64>>,
 }
 
@@ -255,7 +255,7 @@ impl Asking<'_> {
         match asker.authority.tags(need.table) {
             _ if need.table == "*" => Values::Absent,
             Some(Some(tags)) if record.is_none_or(|it| it.id.0 == tags.table_id) => {
-                asker.tagged_table_id.update(|it| it.or(Some(tags.table_id)));
+                asker.tagged_table_id.set(Some(tags.table_id));
                 tags.get(key)
             }
             // A table's history, backups and exports outlast it, but its tags are lost.

@@ -109,8 +109,18 @@ fn an_operation_on_a_table_asks_the_system_group_for_unknown_tags() {
 fn a_call_that_tags_have_allowed_names_its_table_by_id() {
     let backup = json!({ "BackupArn": format!("{THINGS}/backup/01700000000000-0a1b2c3d") });
     let [guard, _] = guards(Some((7, &[("owner", "a")])));
-    let script = begin(&guard, "DeleteBackup", &backup, None);
-    assert!(String::from_utf8_lossy(&script.sent().payload).contains(r#""table_id":7"#));
+    let names_id =
+        |it: &Script| String::from_utf8_lossy(&it.sent().payload).contains(r#""table_id":7"#);
+    assert!(names_id(&begin(&guard, "DeleteBackup", &backup, None)));
+    let condition = json!({ "StringEqualsIfExists": { "aws:ResourceTag/owner": "a" } });
+    let statement =
+        json!({ "Effect": "Allow", "Action": "*", "Resource": "*", "Condition": condition });
+    let tags = TableTags { table: "things".to_owned(), id: 7, tags: owned(&[("owner", "a")]) };
+    let guard = directory([policy(statement), Entry::Key(app(&[]), attached()), Entry::Tags(tags)]);
+    let restore = json!({ "SourceTableName": "things", "TargetTableName": "copy", "UseLatestRestorableTime": true });
+    let mut script = begin(&guard, "RestoreTableToPointInTime", &restore, None);
+    script.reply(0, error(ErrorCode::UnknownTable, ""));
+    assert!(names_id(&script));
 }
 
 #[test]
