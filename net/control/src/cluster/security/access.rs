@@ -509,10 +509,12 @@ pub fn settle(state: &mut SystemState, now: Nanos) {
     }
     let changed = credentials.access.entries("table/").filter_map(|entry| {
         let Entry::Resource(policy) = entry else { return None };
-        let owner = match (policy.owner, table_id(catalog, &policy.resource)) {
-            (Owner::Table(id), found) if found == Some(id) => return None,
+        let owner = match (policy.owner, catalog.named(&policy.resource.table)) {
+            (Owner::Table(id), Some(table)) if table.id.0 == id => return None,
             (Owner::Awaited(until), None) if context.unix_millis(now) < until => return None,
-            (Owner::Awaited(_), Some(id)) => Some(Owner::Table(id)),
+            (Owner::Awaited(until), Some(table)) if table.created_unix_millis < until => {
+                Some(Owner::Table(table.id.0))
+            }
             _ => None,
         };
         Some((
@@ -534,7 +536,7 @@ pub fn run(
     command: AccessCommand,
     now: Nanos,
 ) -> Result<Option<AccessAnswer>, Rejected> {
-    let SystemState { credentials, context, catalog, archiving, .. } = state;
+    let SystemState { credentials, context, catalog, creations, archiving, .. } = state;
     let respond = |answer| Ok(Some(answer));
     if !command.is_read() {
         context.require("policies, roles and issuers require", ClusterVersion::POLICIES)?;
@@ -603,8 +605,8 @@ pub fn run(
             let awaited = Owner::Awaited(context.unix_millis(now) + CREATION_MILLIS);
             let owner = match (table_id(catalog, &resource), is_new) {
                 (Some(id), false) => Owner::Table(id),
-                (None, true) => awaited,
-                (Some(_), true) => return respond(AccessAnswer::TableExists),
+                (None, true) if !creations.is_creating(&resource.table) => awaited,
+                (_, true) => return respond(AccessAnswer::TableExists),
                 (None, false) => return respond(AccessAnswer::NoTable),
             };
             let document = credentials.document(text, PolicyKind::Resource, None)?;

@@ -163,6 +163,15 @@ fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it()
     namesake.record.id = TableId(id.0 + 1);
     world.state.catalog.insert(namesake);
     assert!(guarded(&mut world).is_empty());
+
+    world.access(put("late", true)).unwrap();
+    world.now = world.now + 60 * Nanos::PER_SECOND;
+    let id = world.create("late", 1);
+    (0..20).for_each(|_| world.turn());
+    let mut late = world.state.catalog.remove(id).unwrap();
+    late.record.created_unix_millis = world.state.context.unix_millis(world.now);
+    world.state.catalog.insert(late);
+    assert!(guarded(&mut world).is_empty(), "the policy had expired");
 }
 
 #[test]
