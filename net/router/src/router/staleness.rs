@@ -50,8 +50,10 @@ impl Router {
         let request = self.requests.at(slot);
         let millis =
             self.staleness_max_millis.filter(|it| *it > 0 && request.is_eventual_api_read())?;
-        let is_due =
-            |at| self.now.since(at) >= SEARCH_NANOS && !self.routes.is_denied(request.table, at);
+        let is_due = |at| {
+            self.now.since(at) >= SEARCH_NANOS
+                && !self.routes.is_denied(request.table, request.caller.asked_at)
+        };
         request.accepts_stale = request.refused_stale_at.is_some_and(is_due)
             && self.routes.find(request.table, request.key.as_bytes()).is_some();
         Some(millis).filter(|_| !request.accepts_stale && !planted::has(Bug::ReadAnyReplica))
