@@ -1,15 +1,18 @@
-//! The entries of a group's log, and their encoding in WAL records and in messages between members.
+//! The entries of a group's Paxos log, and their encoding in WAL records and in messages between the group's members.
+//! Two kinds of entries hold a record of the partition's change log, together with the writes that the record
+//! describes. A *compound* entry holds a record of the change feed, which the archive reads. A *queued* entry holds a
+//! record of the change queue, which indexes, the stream and other regions read.
 //!
 //! | kind byte | entry | payload |
 //! |---|---|---|
 //! | 1 | put | `key_bytes` (2, little-endian), the encoded key, the encoded item |
 //! | 2 | delete | the encoded key |
 //! | 7 | no-op | none |
-//! | 8 | configuration | [`Configuration::encode`](crate::paxos::Configuration::encode) |
+//! | 8 | membership change | [`Configuration::encode`](crate::paxos::Configuration::encode) |
 //! | 12 | split | [`Split::to_bytes`](crate::split::Split::to_bytes) |
-//! | 14 | compound | a [`ArchiveRecord`] of the group's change feed, from which [all its rows](crate::changes::rows) follow |
-//! | 15 | queued | a [record](changes::Record) of the group's change queue, likewise |
-//! | 16 | retriable | a [`RetryRecord`], then the kind byte and the payload of an entry of kind 1, 2, 14 or 15 |
+//! | 14 | compound | an [`ArchiveRecord`] of the change feed; it determines [what is written](crate::changes::rows) |
+//! | 15 | queued | a [record](changes::Record) of the change queue; it also determines the rows to write |
+//! | 16 | write with an id for retries | a [`RetryRecord`], then the kind byte and payload of kind 1, 2, 14 or 15 |
 //!
 //! A WAL record has the kind byte in its header. Kind bytes that are not in the table denote WAL records that are not
 //! entries. A message carries the same payload with an [`EntryKind`], which does not distinguish puts, deletes,
@@ -34,24 +37,25 @@ pub const NO_OP: u8 = 7;
 pub const CONFIGURATION: u8 = 8;
 /// Kind byte of a split.
 pub const SPLIT: u8 = 12;
-/// Kind byte of a compound entry.
+/// Kind byte of a compound entry, which holds a change record for the archive.
 pub const COMPOUND: u8 = 14;
-/// Kind byte of a change queue's record.
+/// Kind byte of a queued entry, which holds a change record for indexes, the stream and other regions.
 pub const QUEUED: u8 = 15;
-/// Kind byte of an entry with a retry record. Since cluster version 16.
+/// Kind byte of an entry with a retry record, by which a leader recognises a later retry of the same write. Since
+/// cluster version 16.
 pub const WITH_RETRY_RECORD: u8 = 16;
 
 /// The bit that marks a delete in a message between members. The bit is set in the entry's first two bytes, which hold
 /// the key's length (`key_bytes`).
 const DELETES: u16 = 1 << 15;
-/// The first two bytes of a compound entry in a message between members. A put or a delete has its key's length in
-/// these bytes.
+/// The first two bytes of a compound entry (`Entry::Compound`) in a message between members. They distinguish the entry
+/// from a put or a delete, which has its key's length in these bytes.
 const COMPOUND_HEAD: u16 = u16::MAX;
-/// The first two bytes of a queued entry in a message between members. A put or a delete has its key's length in these
-/// bytes.
+/// The first two bytes of a queued entry (`Entry::Queued`) in a message between members. They distinguish the entry
+/// from a put or a delete, which has its key's length in these bytes.
 const QUEUED_HEAD: u16 = u16::MAX - 1;
-/// The two bytes that introduce a retry record in a message between members. A put or a delete has its key's length in
-/// these bytes.
+/// The two bytes that introduce a retry record in a message between members. They distinguish the record from a put or
+/// a delete, which has its key's length in these bytes.
 const RETRY_RECORD_HEAD: u16 = u16::MAX - 2;
 
 const _: () = assert!(ENCODED_KEY_BYTES_MAX < (RETRY_RECORD_HEAD & !DELETES) as usize);
@@ -72,17 +76,19 @@ impl Write<'_> {
     }
 }
 
-/// An entry of a group's log, which borrows from the buffer that it was decoded from. The bytes of a configuration or a
-/// split are not validated here, but by the code that decodes them.
+/// An entry of a group's Paxos log. The entry borrows from the buffer that it was decoded from. This module does not
+/// validate the bytes of a membership change or a split; the code that decodes those bytes does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Entry<'a> {
     /// Every leader's first entry. It changes nothing.
     NoOp,
     /// Changes an item.
     Write(Write<'a>),
-    /// Appends a record to the change feed, and applies its writes.
+    /// Appends a record to the change feed, and applies the writes that the record contains. The change feed is the
+    /// part of the partition's change log that the archive reads.
     Compound(ArchiveRecord<'a>),
-    /// Appends a record to the change queue, and applies its write.
+    /// Appends a record to the change queue, and applies the write that the record contains. The change queue is the
+    /// part of the partition's change log that indexes, the stream and other regions read.
     Queued(changes::Record<'a>),
     /// Changes the membership.
     Configuration(&'a [u8]),
@@ -109,8 +115,8 @@ impl<'a> Entry<'a> {
         self.encode(|kind_byte, _| kind_of(kind_byte)).expect("every entry has a kind")
     }
 
-    /// Passes the kind byte and the payload's parts to `take`, so that the payload is copied only
-    /// once.
+    /// Encodes the entry for a WAL record, and passes the kind byte and the payload to `take`. The payload is passed as
+    /// a list of slices, so that `take` can copy them directly to their destination.
     #[inline]
     pub fn encode<T>(self, take: impl FnOnce(u8, &[&[u8]]) -> T) -> T {
         match self {

@@ -7,14 +7,16 @@
 //! ```
 //!
 //! The router's cache may hold a table that was deleted and created again with another id and schema. A call that uses
-//! the stale entry fails with an unknown table, or with a key that does not fit the schema. In both cases nothing was
-//! written, so the call looks up its tables again without the cache, and starts over.
+//! the stale entry fails, either because its table is unknown, or because its key does not fit the schema. In both
+//! cases nothing was written, so the call can safely run again. The call looks up its tables once more, bypassing the
+//! cache, and starts over.
 //!
 //! Authorization has two stages. The rights of the request's access key are checked when the request is parsed.
 //! Policies are evaluated later, because they can depend on a table's key schema. That evaluation happens after the
 //! operation has built its first native requests, and before the router sends them.
 //!
-//! *Invariant*: a call responds only when all its tasks are complete.
+//! *Invariant*: a call responds only when the router has completed every task (a table lookup, a native request, and so
+//! on) that the call has given it.
 
 use std::sync::Arc;
 
@@ -36,12 +38,13 @@ use crate::sts;
 /// The options that control how a router serves the DynamoDB API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether requests may contain `SSESpecification`, and table descriptions report it. True if the drives of all
-    /// nodes are encrypted, and in `forebay dev`.
+    /// Whether requests may contain `SSESpecification`, DynamoDB's setting for encryption at rest, and whether table
+    /// descriptions report that setting. True if the drives of all nodes are encrypted, and in `forebay dev`.
     pub accepts_encryption: bool,
-    /// Whether a request that enables point-in-time recovery starts an archive, in a cluster that has never had one. If
-    /// true, a new table reports point-in-time recovery as disabled until a client enables it. Only `forebay dev`
-    /// without `--archive` sets this option.
+    /// Whether a request that enables point-in-time recovery starts an archive, in a cluster that has never had one.
+    /// The archive is the store of snapshots and logged writes from which tables are restored. If this option is true,
+    /// a new table reports point-in-time recovery as disabled until a client enables it. Only `forebay dev` without
+    /// `--archive` sets this option.
     pub starts_archive: bool,
     /// Whether to behave like DynamoDB Local: `GET /` gets status 400, and a table with indexes may define unused
     /// attributes.
@@ -76,7 +79,7 @@ pub enum Task {
     FindPartition {
         /// The id of the partition's table.
         table: u64,
-        /// The id of the partition's group.
+        /// The id of the Paxos group that replicates the partition.
         group: u64,
     },
 }
@@ -98,7 +101,7 @@ pub struct Placement {
 /// The result of a [`Task`].
 #[derive(Clone, Debug)]
 pub enum Completion {
-    /// The table that was looked up.
+    /// The result of `Task::Resolve`: the metadata of the table that was looked up.
     Table(Arc<TableRecord>),
     /// The result of looking up a table that has indexes: the table, and the keys of its indexes.
     Indexed(Arc<TableRecord>, Arc<[IndexKey]>),
@@ -140,7 +143,7 @@ pub struct Call {
     /// The request's `X-Amz-Target` header, which names the operation.
     target: String,
     right: Option<Right>,
-    /// The fault to inject into this call. Only `dev` injects faults.
+    /// The fault to inject into this call. Only the development server, `forebay dev`, injects faults.
     pub(crate) injection: Option<Box<Injection>>,
     invocation: Option<Invocation>,
     /// The policies that allow or deny the call. None if no policy has to be evaluated, because the rights of the
@@ -149,7 +152,8 @@ pub struct Call {
     /// Whether the policies have already allowed the call. The flag is reset whenever the call looks up its tables
     /// again, because the tables may have changed.
     is_allowed: bool,
-    /// The table whose description the call awaits, because the policies need its tags.
+    /// The name of the table that the call has asked the system group to describe, because the policies test that
+    /// table's tags. None unless the call is waiting for such a description.
     describing: Option<String>,
 }
 
@@ -230,8 +234,9 @@ impl Call {
                 let error = Error::new(Exception::AccessDenied, message);
                 return Err(error.denial(Some(&key.name), &request.target, table));
             }
-            // PutResourcePolicy needs the caller's policy context even if no policy applies yet. The operation uses the
-            // context to check that the new policy would not forbid the caller to change the policy again.
+            // PutResourcePolicy needs an `Authority`, which evaluates policies for the caller, even if no policy
+            // applies yet. The operation uses it to check that the new policy would still allow the caller to change
+            // the policy later.
             if has_policies
                 || right == Some(Right::Admin) && request.target.ends_with(".PutResourcePolicy")
             {
@@ -309,8 +314,8 @@ impl Call {
         self.context.monotonic = now;
     }
 
-    /// Whether the router must run the call to its end even if the client has disconnected. That is the case if the
-    /// call may hold transaction locks.
+    /// Whether the router must run the call to its end even if the client has disconnected. True if the call may hold
+    /// transaction locks, which an abandoned call would leave behind.
     #[must_use]
     pub fn must_finish(&self) -> bool {
         self.operation.must_finish()
@@ -338,8 +343,9 @@ impl Call {
             if std::mem::take(&mut injection.delay_nanos) > 0 {
                 return self.begin();
             }
-            // Fault injection withholds a request of a batch by replacing the request with a sleep. A batch sleeps for
-            // no other reason, so this completion is turned into the injected reply.
+            // To simulate an unprocessed request in a batch, fault injection replaces that request with a sleep. A
+            // batch sleeps for no other reason. So the end of this sleep is handled as the withheld request's reply,
+            // which the injected fault supplies.
             if let Some(reply) = injection.unprocessed.as_ref().map(|it| it.reply.clone()) {
                 return self.complete(index, Completion::Reply(reply));
             }
@@ -361,8 +367,10 @@ impl Call {
             Completion::Reply(reply) if self.describing.is_some() => return self.described(&reply),
             Completion::Reply(reply) if self.resolving.is_empty() => {
                 let next = self.operation.reply(&self.context, index, &reply);
-                // A retried transaction is compared with the original by a digest that includes the ids of its tables.
-                // A stale table id in the router's cache can therefore also cause `IdempotentParameterMismatch`.
+                // If an error may come from a stale table id in the router's cache, the call starts over with a fresh
+                // lookup. `ResourceNotFound` is one such error, and `IdempotentParameterMismatch` is another. The
+                // reason is that a retried transaction is compared with the original by a digest, and that digest
+                // includes the ids of the transaction's tables.
                 let symptoms =
                     [Exception::ResourceNotFound, Exception::IdempotentParameterMismatch];
                 let is_stale = matches!(&next, Err(error) if symptoms.contains(&error.exception));
@@ -385,17 +393,20 @@ impl Call {
         if self.resolving.iter().any(Option::is_none) {
             return Step::Wait;
         }
-        // The lookup of the index's table comes after those of the named tables. Its result is dropped here, even if it
-        // is an error, because the operation itself determines why an index is missing.
+        // If the request reads an index, the last lookup was for the internal table that holds the index. That lookup's
+        // result is dropped from `resolving`, even if it is an error, because the operation itself determines why an
+        // index is missing. A successful result is already stored in `context.index`.
         self.resolving.truncate(self.operation.table_names().len());
         self.context.tables.clear();
         let is_retry = self.invocation.is_some_and(|it| it.attempt > 1);
         for table in std::mem::take(&mut self.resolving).into_iter().flatten() {
             let tables = &mut self.context.tables;
             let found = table.map(|table| tables.push(table));
-            // **Rule (lookup first).** If the table lookup fails, a batch may go on without the table and report that
-            // table's writes as not executed. On an SDK's retry that report could be false, because an earlier attempt
-            // may have executed them. So a retry fails as a whole, unless the table does not exist.
+            // **Rule (lookup first).** A retried write may be reported as not executed only after a leader has looked
+            // up whether an earlier attempt has executed it. When a table cannot be resolved, a batch normally goes on
+            // without that table, and reports the table's writes as not executed, although no leader has seen them. If
+            // the request is an SDK's retry, that report could be false. So a retry fails as a whole instead, unless
+            // the error is that the table does not exist.
             let go_on =
                 |error: Error| match is_retry && error.exception != Exception::ResourceNotFound {
                     true => Err(error),
@@ -408,7 +419,9 @@ impl Call {
         self.start()
     }
 
-    /// The next step of a call that the policies do not allow yet. See [`Asker::is_valid`].
+    /// Evaluates the policies for this call. Returns None if they do not object, have already allowed the call, or need
+    /// not be evaluated. Otherwise returns the call's next step: a denial, or the handling of a table whose tags the
+    /// router lacks. `is_valid` tells whether the request is valid for its tables; see [`Asker::is_valid`].
     fn objection(&mut self, is_valid: bool) -> Option<Step> {
         let authority = self.authority.as_deref().filter(|_| !self.is_allowed)?;
         let (context, name, right) = (&self.context, operation_name(&self.target), self.right);
@@ -425,10 +438,14 @@ impl Call {
         })
     }
 
-    /// Handles a table that the access list lacks, because it is new or does not exist.
+    /// Returns the call's next step when a policy tests the tags of `table`, and the router does not know those tags.
+    /// The router normally finds tags in its copy of the cluster's access list (access keys, policies and tags). That
+    /// copy lacks a table that is new or does not exist.
     ///
-    /// An operation on a table goes to the system group in any case, so it asks there. So does every call in `dev`,
-    /// which has no access list. Any other request for items fails, until the list or the table's record is current.
+    /// An operation that manages a table contacts the system group in any case, so it also asks the system group for
+    /// the tags. Every call in `forebay dev` does the same, because that server has no access list. Any other call that
+    /// reads or writes items does not ask the system group. Such a call fails with `ServiceUnavailable` until the
+    /// router's access list and its cached metadata of the table are both current.
     fn find_tags(&mut self, table: String) -> Step {
         let is_described = |it: &Authority| it.described.iter().any(|it| it.0 == table);
         let has_record = self.context.tables.iter().any(|it| it.name == table);

@@ -8,7 +8,8 @@ use crate::auth::Denial;
 use crate::http::Response;
 use crate::json::ObjectWriter;
 
-/// The length to which error messages are truncated, because they can quote the request.
+/// The length in bytes to which error messages are truncated. A message can quote the request, and so could otherwise
+/// be very long.
 const MESSAGE_BYTES_MAX: usize = 2048;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -96,7 +97,8 @@ pub(crate) struct Error {
     pub(crate) message: String,
     /// An additional JSON member of the response: its name and its encoded value.
     pub(crate) member: Option<(&'static str, Vec<u8>)>,
-    /// See [`Response::retry_after_millis`].
+    /// The minimum time for which the client's SDK should wait before it retries, or 0 for no such hint. See
+    /// [`Response::retry_after_millis`].
     pub(crate) retry_after_millis: u32,
 }
 
@@ -151,8 +153,9 @@ impl Error {
         object
     }
 
-    /// Builds the error response for a denied request, and attaches the details of the denial: the access key's name,
-    /// the operation and the table. `target` is the request's `X-Amz-Target` header.
+    /// Builds the error response for a denied request, and attaches the details of the denial: the access key's name
+    /// (`key`), the operation and the table. `target` is the request's `X-Amz-Target` header, which names the
+    /// operation.
     pub(crate) fn denial(&self, key: Option<&str>, target: &str, table: &str) -> Response {
         let action = target.rsplit('.').next().unwrap_or_default().to_owned();
         let (key, table) = (key.map(str::to_owned), table.to_owned());

@@ -1,8 +1,11 @@
-//! [`ChangeLog`]: the state that a partition's leader keeps about the partition's change log. The leader uses it to
-//! turn each write into one record for all consumers: indexes, the stream, other regions and the archive.
+//! [`ChangeLog`]: the state that a partition's leader keeps about the partition's change log. The change log stores
+//! each write as a record, until all consumers have it: indexes, the stream, other regions and the archive. The log has
+//! two parts. The *change feed* is the part that the archive reads. The *change queue* is the part that all other
+//! consumers read, and it also holds the replaced items. The leader uses `ChangeLog` to turn each write into one record
+//! that serves both parts.
 //!
-//! Building a record does not modify this state, because the group may reject the proposal. The leader calls
-//! [`ChangeLog::proposed`] once the record has been given a slot in the log.
+//! Building a record does not modify the `ChangeLog`, because the leader's proposal of the record may still be
+//! rejected. The leader calls [`ChangeLog::proposed`] once the record has been given a slot in the group's Paxos log.
 
 use super::feed::{Feed, RecordStamp};
 use super::old_image::Reduced;
@@ -12,40 +15,44 @@ use crate::entry::Write;
 use crate::global::{Content, Version, Versioned, item_of};
 use crate::planted::{self, Bug};
 
-/// The divisor that reduces a consumer's backlog budget while the disk is full. The archive's reduced budget has a
-/// second use, even if the disk is not full. The archive can read its records from the change queue's rows, and those
-/// rows cannot be trimmed until the archive has them. Once such rows exceed the reduced budget, further records for the
-/// archive are stored in separate rows.
+/// The divisor that reduces the backlog budgets of the archive and of other regions while the disk is full. A backlog
+/// budget is the most bytes of undelivered change records that a partition keeps for a consumer. The archive's budget,
+/// divided by this number, also has a second use, even if the disk is not full. The archive can share the rows of the
+/// change queue with indexes, the stream and other regions. A shared row cannot be deleted until the archive has read
+/// it. Once the shared rows that wait for the archive exceed the divided budget, the leader stores further records for
+/// the archive in separate rows.
 pub const FULL_DISK_BUDGET_PART: u64 = 16;
 
 /// Why a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The write was requested by a client, by the delivery of a base table's change to an index or stream table, or by
-    /// a restore.
+    /// An ordinary write. It comes from a client, from a restore, or from the pump, which copies a table's changes to
+    /// the internal tables that hold its indexes and its stream.
     Client,
     /// The write is a delete by the background scan for expired rows.
     Expiry,
-    /// Another region has sent the write, as a versioned value.
+    /// The write was replicated from another region of a global table. Its value already has the version that the other
+    /// region has given it.
     Remote,
     /// The write belongs to a transaction that has committed, and that still holds the key's lock. The field is the
     /// transaction's commit time.
     Commit(u64),
 }
 
-/// The state of a partition's change queue, which determines whether indexes, the stream and other regions can consume
-/// the change log.
+/// How far the leader is in setting up a partition's change queue. The change queue is the part of the change log that
+/// indexes, the stream and other regions read.
 #[derive(Debug, Default)]
 pub enum QueuePhase {
-    /// The leader has not read the queue's rows yet.
+    /// The leader has not yet loaded the change queue's state from the partition's B-tree.
     #[default]
     Unloaded,
     /// The partition has not been told which indexes, stream and regions consume its change queue.
     Unconfigured {
-        /// The position up to which the change queue is trimmed. If the queue has later records, `forebay recover` has
-        /// left them in place.
+        /// The position up to which the change queue's records have been deleted. Any later records are old ones that
+        /// `forebay recover` has kept when it rebuilt the partition.
         trimmed: Place,
-        /// The last record that `forebay recover` has left in the queue.
+        /// The position of the last record that `forebay recover` has kept in the change queue, with the other facts
+        /// that a new leader needs about that record.
         tail: Tail,
         /// Whether writes must wait until the partition has the configuration of its consumers. True for a partition
         /// that `forebay recover` has rebuilt. Without the configuration, a write would never reach the stream or the
@@ -73,20 +80,22 @@ pub struct RecordBuffers {
 pub struct LeaderWrite<'a> {
     /// The key and the new item.
     pub write: Write<'a>,
-    /// The value that the write replaces. The leader looks it up only if the log [needs
+    /// The value that the write replaces. The leader looks it up only if the change log [needs
     /// it](ChangeLog::needs_old_values). None if the key has no value, or if the value was not looked up.
     pub stored: Option<&'a [u8]>,
     /// Why the write is proposed.
     pub cause: Cause,
     /// The wall clock, in microseconds since 1970.
     pub now_micros: u64,
-    /// The slot and the time for the archive's record. None unless the partition is being archived.
+    /// The data from which the write's record for the archive is made: the Paxos slot that the write will take, the
+    /// wall clock, and the times of the partition's transactions. None unless the partition is being archived.
     pub stamp: Option<RecordStamp>,
-    /// Whether the archive may read this write from the change queue's row, which the other consumers use. If false,
-    /// the archive gets a row of its own.
+    /// Whether the archive may read this write from the same stored row as indexes, the stream and other regions do,
+    /// which is a row of the change queue. If false, the archive's record is stored in a row of its own.
     pub may_share: bool,
-    /// Whether the cluster version allows a [reduced old image](Change::changed_indexes), which has only the key
-    /// attributes of the affected indexes instead of the whole replaced item.
+    /// Whether the cluster version allows a [reduced old image](Change::changed_indexes). The old image is the record's
+    /// copy of the item that the write replaces. A reduced one has only the key attributes of the affected indexes,
+    /// instead of the whole item.
     pub may_reduce: bool,
 }
 
@@ -94,9 +103,11 @@ pub struct LeaderWrite<'a> {
 /// state includes records that are proposed but not chosen yet.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
-    /// The change feed: the state of archiving, and the archive's cursor.
+    /// The change feed, which is the part of the change log that the archive reads. It holds the state of archiving,
+    /// and the archive's cursor.
     pub feed: Feed,
-    /// The queue of the other consumers: indexes, the stream and other regions.
+    /// The state of the change queue, which is the part of the change log that indexes, the stream and other regions
+    /// read.
     pub phase: QueuePhase,
 }
 
@@ -123,15 +134,17 @@ impl ChangeLog {
         self.queue()?.config().base()
     }
 
-    /// Whether records need the replaced value. They do if the log has a consumer other than the archive.
+    /// Whether the record of a write must contain the value that the write replaces. True if the table has an index, a
+    /// stream or a replica in another region. The archive alone does not need replaced values.
     #[inline]
     #[must_use]
     pub fn needs_old_values(&self) -> bool {
         self.base().is_some_and(BaseConfig::queues_changes)
     }
 
-    /// Builds the record that the leader proposes for a write. The record both applies the write and stores it for all
-    /// consumers of the change log. None if no consumer needs the write.
+    /// Builds the change record that the leader proposes in place of a plain write. When a replica applies the record,
+    /// it both writes the item and stores the change for all consumers of the change log. None if no consumer needs the
+    /// write.
     #[inline]
     pub fn record_of<'a>(
         &self,
@@ -168,8 +181,10 @@ impl ChangeLog {
     }
 }
 
-/// Builds the change queue's description of a write, and returns it with its timestamp in microseconds. None if the
-/// write changes nothing. In a global table, this function also gives the new value its version.
+/// Describes a write for the change queue, which indexes, the stream and other regions read. Returns the description
+/// and its timestamp in microseconds. In a global table, this function also gives a local write's value its version,
+/// and encodes the versioned value into `value`. None if the write leaves the item unchanged, unless the write carries
+/// a version.
 fn change_of<'a>(
     queue: &Queue,
     input: LeaderWrite<'a>,
@@ -188,13 +203,14 @@ fn change_of<'a>(
         changed_indexes: None,
     };
     let origin = queue.config().base().and_then(BaseConfig::origin);
-    // If an expiry deletes a stored value that is not an item, it purges a tombstone. Such a purge gets no version,
-    // because every region purges its own tombstones.
+    // Three kinds of writes get no version here. A table without other regions needs no versions. A write from another
+    // region already has its version. An expiry that finds no item only purges a tombstone, and every region purges its
+    // own tombstones.
     let Some(origin) = origin.filter(|_| !is_remote && (old.is_some() || !is_expiry)) else {
         return (is_remote || old != write.item).then_some((change, now_micros));
     };
-    // The new value's version must be above that of the value that it replaces, even if the region that wrote the
-    // replaced value has a clock that is far ahead.
+    // Regions keep the value with the higher version. So the new value's version must be above that of the value that
+    // it replaces, even if the region that wrote the replaced value has a clock that is far ahead.
     let stored = stored.map(Versioned::of);
     let replaced = stored.filter(|_| !planted::has(Bug::VersionByOwnClock));
     let time_micros =

@@ -1,6 +1,7 @@
-//! Reserved rows: the rows of a group's B-tree that are not items, such as change records and transaction locks. Each
-//! kind of row has its own key range, called a *tree* here. This module defines the keys, and the rows that each change
-//! record writes.
+//! Reserved rows: the rows of a group's B-tree that are not items, such as change records and transaction locks. This
+//! module defines their keys, and the rows that each change record writes. Change records are in two sequences: the
+//! *feed*, which the archive reads, and the *queue*, which indexes, the stream and other regions read. Each kind of
+//! reserved row has its own key range, called a *tree* here. A key has this layout:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -9,11 +10,12 @@
 //! | 18 | 1 | the tree: 1 the feed's state, 2 the feed's own records, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
 //! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`], [`seal_key`], `sweep_key` and `check_key` |
 //!
-//! Reserved keys sort before every item, and each tree is a contiguous key range, ordered by position. Reserved rows
-//! are in the same B-tree as the group's items. So checkpoints, snapshots, rebuilds, scrubbing and replica comparison
-//! cover both at the same slot (**Rule (atomic records)**). Reserved rows count for the content digest, but not for a
-//! partition's item count or size. A split never divides them: the parent keeps its reserved rows, and the child starts
-//! with none.
+//! Reserved keys sort before every item, and each tree is a contiguous key range, ordered by position. A change record
+//! must never be stored without its write, nor the write without its record (**Rule (atomic records)**). Reserved rows
+//! are therefore in the same B-tree as the group's items, so that checkpoints, snapshots, rebuilds, scrubbing and
+//! replica comparison see both at the same log slot. Reserved rows count for the content digest, the hash by which
+//! replicas are compared. They do not count for a partition's item count or size. A split never divides the reserved
+//! rows: the parent keeps them all, and the child starts with none.
 
 use super::feed::ArchiveRecord;
 use crate::changes::{self, Body};
@@ -60,7 +62,8 @@ pub fn bounds(group: GroupId) -> (RowKey, RowKey) {
     (key(group, 0, 0), key(group, u8::MAX, u64::MAX))
 }
 
-/// The key of the [state](super::feed::RunState) of the group's change feed, which the archive reads.
+/// The key of the row with the [state](super::feed::RunState) of the group's change feed. The change feed is the part
+/// of the change log that the archive reads.
 #[must_use]
 pub fn state_key(group: GroupId) -> RowKey {
     key(group, STATE, 0)
@@ -73,37 +76,41 @@ pub fn retired_key(group: GroupId) -> RowKey {
     key(group, STATE, 1)
 }
 
-/// The key of the row that describes a partition's last forced recovery. The key is in the same key range as the change
-/// feed's state. Since cluster version 15.
+/// The key of the row that describes a partition's last forced recovery. In a forced recovery, an operator lets the
+/// surviving replicas continue after the group has lost its quorum. The key is in the same key range as that of
+/// `state_key`. Since cluster version 15.
 #[must_use]
 pub fn seal_key(group: GroupId) -> RowKey {
     key(group, STATE, 2)
 }
 
-/// The key of the feed's record at `position`.
+/// The key of the record at `position` in the change feed, which is the part of the change log that the archive reads.
 #[must_use]
 pub fn feed_key(group: GroupId, position: u64) -> RowKey {
     key(group, FEED, position)
 }
 
-/// The placeholder that `forebay recover` stores in place of the change queue's configuration. While a partition has
-/// this placeholder, its writes wait for the real configuration.
+/// The placeholder that `forebay recover` stores in place of the change queue's configuration, which lists the table's
+/// indexes, stream and regions. While a partition has this placeholder, its writes wait for the real configuration.
 pub const CONFIG_AWAITED: &[u8] = b"null";
 
-/// The key of the queue's [`Config`](changes::Config).
+/// The key of the row with the change queue's [`Config`](changes::Config), which says which indexes, stream and regions
+/// consume the partition's changes.
 #[must_use]
 pub fn config_key(group: GroupId) -> RowKey {
     key(group, CONFIG, 0)
 }
 
-/// The key of the row that holds the [sweep's](crate::sweep) cursor, which is the encoded key that the scan for expired
-/// rows has reached. It follows the key of the queue's configuration. Since cluster version 14.
+/// The key of the row that holds the [sweep's](crate::sweep) cursor. The sweep is the background scan for expired rows,
+/// and its cursor is the encoded key that the scan has reached. This row's key directly follows that of `config_key`.
+/// Since cluster version 14.
 #[must_use]
 pub fn sweep_key(group: GroupId) -> RowKey {
     key(group, CONFIG, 1)
 }
 
-/// The key of the queue's [`State`](changes::State).
+/// The key of the row with the change queue's [`State`](changes::State), which holds the cursors of indexes, the stream
+/// and other regions.
 #[must_use]
 pub fn queue_state_key(group: GroupId) -> RowKey {
     key(group, QUEUE_STATE, 0)
@@ -117,7 +124,8 @@ pub fn check_key(group: GroupId, target: u64) -> RowKey {
     key(group, CONFIG, (1 << 63) | target)
 }
 
-/// The key of the queue's record at `position`.
+/// The key of the record at `position` in the change queue, which is the part of the change log that indexes, the
+/// stream and other regions read.
 #[must_use]
 pub fn queue_key(group: GroupId, position: u64) -> RowKey {
     key(group, QUEUE, position)
@@ -129,10 +137,11 @@ pub enum TransactionRow {
     /// The row with the partition's *floor*, which is a time. The partition commits no transaction attempt that began
     /// at or before its floor.
     Floor,
-    /// The row of a transaction attempt: a lock, or an unfinished commit. The field is the row's position among the
-    /// partition's attempt rows.
+    /// A row of a transaction attempt, which is one try to commit a transaction. The row holds a lock, or records a
+    /// commit that is not finished yet. The field is the row's position among the partition's attempt rows.
     Attempt(u64),
-    /// The receipt that proves the commit of the transaction with this request token.
+    /// The row with a *receipt*, which proves that a transaction has committed. The field is the transaction's request
+    /// token, as a number.
     Receipt(u64),
 }
 
@@ -167,18 +176,21 @@ pub fn lock_bounds(group: GroupId) -> (RowKey, RowKey) {
     (key(group, FLOOR, 0), key(group, RECEIPTS, 0))
 }
 
-/// The payload of an entry that writes several rows.
+/// The payload of a *compound* log entry, which is an entry that writes several rows atomically. The payload is a
+/// change record. Applying it stores the record itself, and the items or other rows that the record describes.
 #[derive(Clone, Copy, Debug)]
 pub enum Compound<'a> {
-    /// A record of the archive's feed.
+    /// A record of the change feed, which only the archive reads.
     Feed(ArchiveRecord<'a>),
-    /// A record of the change queue.
+    /// A record of the change queue, which indexes, the stream and other regions read. The record can also contain the
+    /// archive's record of the same write.
     Queue(changes::Record<'a>),
 }
 
 impl<'a> Compound<'a> {
-    /// Reconstructs a compound log entry from the first row that the entry has written. That row's value is the entry's
-    /// record, and its key tells whether the record belongs to the change queue or the change feed.
+    /// Reconstructs a log entry that holds a change record from the first row that the entry has written. That row's
+    /// value is the record. The row's key tells whether the record belongs to the change feed (for the archive) or to
+    /// the change queue (for all other consumers).
     #[inline]
     #[must_use]
     pub fn entry_of(key: &[u8], record: &'a [u8]) -> Entry<'a> {
@@ -188,7 +200,7 @@ impl<'a> Compound<'a> {
         }
     }
 
-    /// The entry's compound payload. None if the entry writes at most one row.
+    /// The change record that `entry` holds. None for any other kind of entry, which writes at most one row.
     #[must_use]
     pub fn of(entry: Entry<'a>) -> Option<Compound<'a>> {
         match entry {
@@ -255,7 +267,8 @@ impl<'a> Compound<'a> {
     }
 }
 
-/// Visits every row that a feed's record writes: see [`Compound::for_each`].
+/// Visits every row that a record of the change feed, the archive's part of the change log, writes. The first row holds
+/// the record itself. See [`Compound::for_each`].
 ///
 /// # Errors
 /// Stops at the first error that `visit` returns, and returns it.
@@ -275,8 +288,10 @@ pub fn for_each<E>(
     visit_trim(Trim::before(&end).filter(|_| control.trimmed_rows > 0), visit)
 }
 
-/// Visits the trimming of a change log as one range deletion. Releases before cluster version 14 instead delete the few
-/// trimmed rows one by one. The effect is the same, because no row exists before those rows.
+/// Passes the deletion of a change log's old records to `visit`, as one delete whose key encodes the whole range. Does
+/// nothing if `trim` is None. Releases before cluster version 14 apply the same record by deleting its few rows one by
+/// one. A range that begins at the start of the change log has the same effect, because all earlier rows have been
+/// deleted already.
 fn visit_trim<E>(
     trim: Option<Trim<'_>>,
     visit: impl FnOnce(Write<'_>) -> Result<(), E>,

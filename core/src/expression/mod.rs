@@ -21,8 +21,8 @@
 //! operator and function reference") and, where the guide is silent, from the behaviour that
 //! clients see of the service. Two decisions worth knowing:
 //!
-//! - `size` of a string is its length in UTF-16 code units, as in DynamoDB ("é𝄞" has 3). Items, keys and names are
-//!   measured in UTF-8 bytes instead.
+//! - `size` of a string is its length in UTF-16 code units, as in DynamoDB ("é𝄞" has 3). The sizes of items, keys and
+//!   attribute names are measured in UTF-8 bytes instead.
 //! - `size` of a number, a Boolean or a null is undefined, and counts as a missing operand. Every comparison with a
 //!   missing operand is false, except `<>`.
 //!

@@ -14,8 +14,8 @@
 //! item       offset  bytes  field
 //!            0       1      version, 1
 //!            1       3      total bytes of the encoding, this header included
-//!            5       3      size of the item by DynamoDB's rule (module `size`)
-//!            8       ..     entries, to the end
+//!            4       3      size of the item by DynamoDB's rule (module `size`)
+//!            7       ..     entries, to the end
 //!
 //! entry      0       2      n, bytes of the name, 1..=65535
 //!            2       n      name, UTF-8
@@ -42,18 +42,18 @@
 //!
 //! # Canonical form
 //!
-//! The names in a map or an item ascend strictly by their bytes, as do the members of a set, and
-//! each number has one encoding. So *equal items have equal bytes*: equality is a `memcmp`, the
-//! content digest needs no normalisation, and the log is deterministic. [`ItemRef::validate_new`]
-//! accepts exactly what [`Item::to_bytes`] produces.
+//! The names in a map or an item ascend strictly by their bytes, as do the members of a set, and each number has one
+//! encoding. So *equal items have equal bytes*. Equality is a `memcmp`, the hash by which replicas are compared needs
+//! no normalisation, and the same write always produces the same log entry. [`ItemRef::validate_new`] accepts exactly
+//! what [`Item::to_bytes`] produces.
 //!
 //! # Limits
 //!
-//! An item has at most 400 KB by DynamoDB's size rule, and at most 32 levels (31 maps and lists, plus the innermost
-//! value). Stored items may have one more level, which earlier releases accepted. Lengths have 24 bits. The worst
-//! framing overhead comes from a list of sets that each hold one empty string: 8 bytes are stored for each byte that
-//! the size rule counts. Even then, the encoding stays under
-//! [`ENCODED_ITEM_BYTES_MAX`](crate::limits::ENCODED_ITEM_BYTES_MAX).
+//! An item has at most 400 KB by DynamoDB's size rule, and at most 32 levels of nesting (31 maps and lists, plus the
+//! innermost value). Stored items may have one more level, which earlier releases accepted. The length fields have 24
+//! bits. The encoding can be much larger than the size that DynamoDB's rule counts. The worst case is a list of sets
+//! that each hold one empty string: 8 bytes are stored for each byte that the rule counts. Even then, the encoding
+//! stays under [`ENCODED_ITEM_BYTES_MAX`](crate::limits::ENCODED_ITEM_BYTES_MAX).
 //!
 //! # Omissions
 //!

@@ -4,23 +4,23 @@
 //! follow the frame's payload, in the order of their bits and without padding. Integers are little-endian. A *string*
 //! is a `u32` length, followed by that number of bytes.
 //!
-//! | bit | bytes | field | in |
+//! | bit | bytes | field | carried by |
 //! |---|---|---|---|
-//! | 0 | 0 | `is_sheddable` | a request |
+//! | 0 | 0 | `is_sheddable`: the request may be refused under overload | a request |
 //! | 1 | 0 | `report`: [`Report::Table`] | a request |
 //! | 2 | 0 | `report`: [`Report::Indexes`] | a request |
-//! | 3 | 0 | `takes_references` | a lookup |
-//! | 4 | 0 | `accepts_offer` | a node's description |
-//! | 5 | 48 | `stamp`: see [`Stamp`] | a request |
-//! | 6 | 5 | `budget`: see [`PageBudget`] | a request |
-//! | 7 | string | `tag`: see [`Tag`] | a request |
-//! | 8 | 8 | `consumed`, in half units | a reply |
-//! | 9 | 8 | `bytes_read` | a reply |
-//! | 10 | string | `index_units` | a reply |
-//! | 11 | 24 | `absent`: see [`Absent`] | a reply |
-//! | 12 | 2 + string | `error`: [`ErrorCause`], [`ExceededLimit`] or 0, the index's name or nothing | a reply |
-//! | 13 | 1 + 2 | the error's [`Overload`]: its bottleneck and its rate | a reply |
-//! | 14 | 2 | `queued_millis` | a request |
+//! | 3 | 0 | `takes_references`: the reply may send a repeated record only once | a route lookup |
+//! | 4 | 0 | `accepts_offer`: the server has seen the client's offer to use envelopes | a node's description |
+//! | 5 | 48 | `stamp`: a write's id, see [`Stamp`] | a request |
+//! | 6 | 5 | `budget`: the read limit of a Query or Scan page, see [`PageBudget`] | a request |
+//! | 7 | string | `tag`: the client for which a router sends the request, see [`Tag`] | a request |
+//! | 8 | 8 | `consumed`: the consumed capacity, in halves of a capacity unit | a reply |
+//! | 9 | 8 | `bytes_read`: the item bytes that a Query or Scan page has read | a reply |
+//! | 10 | string | `index_units`: the capacity consumed on indexes | a reply |
+//! | 11 | 24 | `absent`: the leader has not executed the write, see [`Absent`] | a reply |
+//! | 12 | 2 + string | `error`: [`ErrorCause`]; [`ExceededLimit`] or 0; a lagging index's name or empty | a reply |
+//! | 13 | 1 + 2 | the error's [`Overload`]: the shard's bottleneck, and the write rate that it wants | a reply |
+//! | 14 | 2 | `queued_millis`: how long the request has waited at its router | a request |
 //!
 //! **Adding a field.** Take the lowest unused bit. An older reader ignores the bits that it does not know. It can still
 //! decode the other fields, because the values of unknown fields come after all known ones. So a field that is only a
@@ -58,8 +58,9 @@ const _: () = assert!(Stamp::BYTES == 48 && PageBudget::BYTES == 5 && Absent::BY
 /// How a sender writes envelopes on one connection. Receivers read both encodings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
-    /// The [forms of the released binaries](super::compat), whose frames have no envelope. Every connection uses this
-    /// encoding until the handshake has shown that the peer reads envelopes.
+    /// The encoding of older releases, whose frames have no envelope. The sender converts the envelope's information to
+    /// the [forms that those releases read](super::compat). Every connection uses this encoding until the handshake has
+    /// shown that the peer reads envelopes.
     #[default]
     Released,
     /// The envelope is sent as the fields that this module defines. A connection uses this encoding once the handshake
@@ -125,17 +126,19 @@ pub struct Envelope<'a> {
     pub is_sheddable: bool,
     /// The consumed capacity that the reply must report.
     pub report: Report,
-    /// Whether the sender of a [`LookupRequest`](super::LookupRequest) accepts a reply that carries each record only
-    /// once. A later result with the same record then has only the index of the first such result.
+    /// Whether the sender of a route lookup, a [`LookupRequest`](super::LookupRequest), accepts a reply that carries
+    /// each metadata record only once. If several results of the reply have the same record, the later ones then hold
+    /// only the position of the first.
     pub takes_references: bool,
-    /// Whether the server has seen the client's offer to use [`Encoding::Fields`] on this connection. Only the reply
-    /// with a node's description has this flag.
+    /// Whether the server has seen the client's offer to use [`Encoding::Fields`] on this connection. Only the reply in
+    /// which a node describes itself to the client has this flag.
     pub accepts_offer: bool,
-    /// Identifies a Put, Delete or Update that a router sends, so that the leader can recognise a retry of the write.
-    /// The stamp also names the only leader term in which the write may be executed.
+    /// The id of a Put, Delete or Update that a router sends, by which the leader recognises a retry of the write. The
+    /// stamp also names the only term in which the write may be executed. A term is a period in which one leader serves
+    /// the partition without a split.
     pub stamp: Option<Stamp>,
     /// The limit on how much a Query or Scan may read for one page. If a request has a budget, its reply has the field
-    /// `bytes_read`, and never reports the replica's lag.
+    /// `bytes_read`. Such a reply never reports how far the responding replica lags behind its leader.
     pub budget: Option<PageBudget>,
     /// The client on whose behalf a router sends the request. Present if the request is audited, or if the client's
     /// rights may be restricted.
@@ -159,7 +162,7 @@ pub struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// The envelope without fields. Its frame is the same in both encodings.
+    /// The envelope without fields. A frame with this envelope has the same bytes in both variants of `Encoding`.
     pub const EMPTY: Envelope<'a> = Envelope {
         is_sheddable: false,
         report: Report::Nothing,

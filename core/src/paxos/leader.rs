@@ -10,19 +10,21 @@
 //! ```
 //!
 //! **A membership change** needs a serving leader, and no other change in progress. A leader serves only after an entry
-//! of its own ballot is chosen, as the 2015 correction to Raft's single-server changes requires. The change is chosen
-//! by majorities of both the old and the new configuration. The leader proposes no further entry until the change is
-//! chosen. A removed member still gets the entries up to its removal (see [`super::replication`]), because it has no
-//! other way to learn that it was removed.
+//! of its own ballot is chosen, as the 2015 correction to Raft's single-server changes requires. A *configuration* is
+//! the list of a group's members. The change is chosen by majorities of both the old and the new configuration. The
+//! leader proposes no further entry until the change is chosen. A removed member still gets the entries up to its
+//! removal (see [`super::replication`]), because it has no other way to learn that it was removed.
 //!
 //! **A leader transfer** (hand-over) delays a client's write by two WAL writes: the successor's no-op, and the client's
-//! own entry. The promise for the successor's ballot adds no third write, because the other members write it to their
-//! WALs in advance, together with the last entries (see [`super::acceptor`]). That advance record is called a
-//! *reservation*. If the transfer fails and a member with a reservation restarts, the member treats the reservation as
-//! a promise. The old leader then needs a new ballot.
+//! own entry. The Paxos promise for the successor's ballot adds no third write. The other members write that promise to
+//! their WALs in advance, together with the last entries (see [`super::acceptor`]). The advance record is called a
+//! *reservation*, and does not bind a running member. If the transfer fails and a member with a reservation restarts,
+//! that member cannot tell the reservation from a real promise. The member then rejects the old leader's ballot, so the
+//! old leader needs a new one.
 //!
-//! **Trimming.** A slot may be trimmed when the checkpoints of two storage replicas contain it. In
-//! a group of one, its own checkpoint suffices.
+//! **Trimming.** A slot may be deleted from the log when the checkpoints of two storage replicas contain it. A storage
+//! replica is a member that stores the group's data, and not only its log. In a group with one member, that member's
+//! checkpoint suffices.
 //!
 //! A leader that has had no lease for [`super::Settings::give_up_nanos`] relinquishes its ballot. The members that
 //! still receive the leader's messages are then free to vote for another candidate.
@@ -100,7 +102,7 @@ pub enum NotBegun {
     /// The leader cannot propose anything now.
     #[error(transparent)]
     NotProposed(#[from] NotProposed),
-    /// The change would break an invariant of the configuration.
+    /// The change would leave the group with a list of members that breaks one of the membership rules.
     #[error(transparent)]
     Refused(#[from] ChangeRefused),
     /// The member lags too far behind. Retry after the member has installed its snapshot and caught up with the log.
@@ -113,10 +115,12 @@ pub enum NotBegun {
         /// The last chosen slot.
         chosen: u64,
     },
-    /// The change would remove or demote the leader, so leadership must be transferred first.
+    /// The change would remove the leader, or demote it to a member without a vote. Leadership must be transferred
+    /// first.
     #[error("the leader does not remove itself")]
     RemovesLeader,
-    /// The successor must be another storage replica that is reachable and caught up.
+    /// The requested successor cannot take over. A successor must be another member that stores the group's data (a
+    /// storage replica), and that is reachable and caught up.
     #[error("member {id} cannot lead now")]
     CannotLead {
         /// The id of the requested successor.
@@ -176,16 +180,17 @@ impl Replica {
         matches!(&self.role, Role::Leading(leadership) if leadership.handing_over.is_some())
     }
 
-    /// Whether member `id` has caught up enough to be promoted. Its last applied slot must be within
-    /// `promote_lag_slots` of the last chosen slot.
+    /// Whether member `id` has caught up enough to be promoted to a storage replica, which is a voting member that
+    /// stores the group's data. The member's last applied slot must be within `promote_lag_slots` of the last chosen
+    /// slot.
     #[must_use]
     pub fn may_promote(&self, id: MemberId) -> bool {
         let applied = self.progress_of(id).map_or(Slot(0), |progress| progress.applied).0;
         applied > 0 && applied + self.settings.promote_lag_slots >= self.acceptor.chosen().0
     }
 
-    /// Becomes the leader. By now, this member has accepted under its own ballot every entry that the promises
-    /// revealed, though perhaps not yet durably.
+    /// Makes this member the leader. The prepare phase must be complete: the member has accepted, under its own ballot,
+    /// every entry that the other members reported in their promises. Those entries need not be durable yet.
     pub(super) fn lead(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
         let Role::Learning(learning) = core::mem::replace(&mut self.role, Role::Following) else {
             unreachable!("a leader has learned first");
@@ -212,8 +217,8 @@ impl Replica {
         self.settle_leader(at, effects);
     }
 
-    /// Keeps one `Progress` for every other member of the active and pending configurations.
-    /// Members that the newest chosen configuration removed move to `leaving`.
+    /// Keeps one `Progress` for every other member of the group, according to both the current membership and any
+    /// proposed change of it. Members whose removal has been chosen move to `leaving`.
     pub(super) fn update_progress(&mut self, promises: &[(MemberId, PromiseReport)]) {
         let Role::Leading(leadership) = &mut self.role else { return };
         let relevant = self.configurations.relevant();
@@ -278,8 +283,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Proposes a membership change in a cluster of `cluster_azs` AZs. The change takes effect when
-    /// its slot is chosen.
+    /// Proposes a membership change. `cluster_azs` is the number of availability zones in the cluster. The change takes
+    /// effect when its slot is chosen.
     ///
     /// # Errors
     /// Nothing was proposed; see [`NotBegun`].
@@ -372,17 +377,19 @@ impl Replica {
         let Role::Leading(leadership) = &mut self.role else { unreachable!("just looked") };
         leadership.handing_over = Some((to, until));
         let ballot = leadership.ballot;
-        // The other members reserve the successor's ballot in their WALs, but the leader does not. After a restart, the
-        // leader must find its own ballot in its WAL, so that it can relinquish that ballot.
+        // `Reserve` asks the other members to write a promise for the successor's ballot to their WALs in advance. The
+        // leader writes no such promise itself. After a restart, the leader must still find its own ballot in its WAL,
+        // so that it can relinquish that ballot.
         self.highest_seen = self.highest_seen.max(next);
         self.ask_all(&Message::Reserve { ballot, next }, &[], effects);
         self.step(super::Input::Tick, at, effects);
         Ok(())
     }
 
-    /// Transfers leadership to `to` immediately, without waiting for entries in flight and without writing anything.
-    /// This is for a leader whose own WAL has stalled, while the other members' WALs still work. Requests that wait for
-    /// this leader's entries get no response from this call, because the leader may not apply any more entries.
+    /// Transfers leadership to `to` immediately, without waiting for entries in flight and without writing anything. A
+    /// leader calls this function when its own WAL has stalled, while the other members' WALs still work. The function
+    /// does not answer the requests that wait for this leader's entries, because the leader is not allowed to apply any
+    /// more entries.
     ///
     /// # Errors
     /// Nothing was started; see [`NotBegun`].
@@ -416,8 +423,8 @@ impl Replica {
         }
         self.count();
         if self.note_membership() {
-            // A chosen configuration has removed this leader. The change has been announced to the remaining members,
-            // so they can elect a new leader.
+            // A chosen membership change has removed this leader from the group. The change has been announced to the
+            // remaining members, so they can elect a new leader.
             return self.relinquish(None, effects);
         }
         self.settle_release();
@@ -428,7 +435,7 @@ impl Replica {
         self.settle_lease(at, effects);
     }
 
-    /// Advances the chosen watermark to the slot that a quorum holds durably.
+    /// Advances the last chosen slot to the highest slot that a quorum of members holds durably.
     fn count(&mut self) {
         loop {
             let Role::Leading(leadership) = &self.role else { return };
@@ -451,7 +458,7 @@ impl Replica {
             };
             let known = self.configurations.active().expect("a leader has a configuration");
             let mut upto = reached(&known.configuration);
-            // A membership change is chosen only by majorities of both configurations.
+            // A membership change is chosen only when majorities of both the old members and the new members hold it.
             let wrong = planted::has(Bug::WrongConfiguration);
             if let Some(change) = self.configurations.pending().first().filter(|_| !wrong)
                 && upto >= change.slot
@@ -492,7 +499,8 @@ impl Replica {
     }
 
     /// Advances the slot up to which the log may be trimmed. That is the highest slot that the checkpoints of two
-    /// storage replicas contain, or the leader's own checkpoint in a group of one.
+    /// storage replicas (members that store the group's data) contain. In a group with one member, the leader's own
+    /// checkpoint suffices.
     fn choose_trim(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leading(leadership) = &self.role else { return };
         let known = self.configurations.active().expect("a leader has a configuration");
@@ -541,8 +549,10 @@ impl Replica {
         }
         let lost_at = *leadership.lease_lost_at.get_or_insert(at.now);
         leadership.give_up_nanos = give_up_nanos;
-        // A leader whose process was paused notices only afterwards that its lease has expired. So the time of the loss
-        // is set to the lease's end, if that is earlier.
+        // A leader whose process was paused notices only afterwards that its lease has expired. So
+        // `Replica::lease_lost_at` reports the end of the lease, if that is earlier than the time at which the leader
+        // noticed the loss. The wait before the leader relinquishes its ballot still counts from the time at which it
+        // noticed.
         if leadership.serving
             && let until @ Nanos(1..) = self.lease_until(at)
         {

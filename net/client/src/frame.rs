@@ -147,8 +147,8 @@ pub struct Arrival<'a> {
 }
 
 impl<'a> Arrival<'a> {
-    /// Whether the frame, taken as a request to a shard, has an empty envelope. The shard can use such a frame
-    /// directly, without [opening](Arrival::open) it.
+    /// Whether the frame has an empty envelope, assuming that the frame is a request to a shard. The shard can use such
+    /// a frame directly, without [opening](Arrival::open) it.
     #[inline]
     #[must_use]
     pub fn is_plain_request(&self) -> bool {
@@ -156,7 +156,8 @@ impl<'a> Arrival<'a> {
             && compat::is_plain_request(self.frame.message_version, self.frame.correlation)
     }
 
-    /// Separates the frame from its envelope, in either encoding. None if the envelope is malformed.
+    /// Decodes the frame's envelope, and returns the frame and the envelope separately. Reads both the current encoding
+    /// and that of older releases. None if the envelope is malformed.
     #[inline]
     #[must_use]
     pub fn open(&self) -> Option<(Frame<'a>, Envelope<'a>)> {
@@ -264,7 +265,7 @@ where
     append_as(out, M::KIND as u16, M::VERSION, correlation, message);
 }
 
-/// Appends a message between shards as one frame.
+/// Appends `message`, which one shard sends to another, to `out` as one frame.
 ///
 /// # Panics
 /// If the length of `out` is not a multiple of 16.
@@ -535,8 +536,9 @@ pub struct Inbox {
 /// The buffer capacity that an inbox may keep between frames. An inbox that grew far beyond this size for a large frame
 /// frees the memory afterwards.
 const INBOX_KEEP_BYTES: usize = 64 * 1024;
-/// The size of the largest frame whose buffer an inbox reuses, if the next large frame has already begun to arrive.
-/// After a larger frame, the inbox always shrinks its buffer.
+/// The size of the largest frame after which an inbox keeps its enlarged buffer. The inbox keeps that buffer only if
+/// much of the next frame has already arrived, so that a series of large frames reuses one allocation. After a frame
+/// above this size, the inbox always shrinks its buffer.
 const INBOX_REUSE_BYTES: usize = 2 * 1024 * 1024;
 
 impl Inbox {
@@ -557,8 +559,9 @@ impl Inbox {
         })
     }
 
-    /// Like [`Inbox::receive`], but stops when `wanted` is false or `on_frame` returns false. The remaining bytes stay
-    /// buffered, including complete frames. A later call, even with no new bytes, delivers them.
+    /// Like [`Inbox::receive`], but stops delivering frames once `on_frame` returns false. If `wanted` is false, the
+    /// function delivers no frame at all. The remaining bytes stay buffered, including complete frames. A later call,
+    /// even with no new bytes, delivers them.
     ///
     /// # Errors
     /// A frame is invalid, so the rest of the stream cannot be parsed. The frames before the invalid one were

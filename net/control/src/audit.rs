@@ -8,14 +8,14 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::machine::{ANONYMOUS, Sender};
-/// The sender identity of a placeholder record. When a queue is full, it drops new records, and counts them in such a
-/// placeholder.
+/// The sender's name in a placeholder record. When a queue of audit records is full, it drops new records, and only
+/// counts them in a placeholder record.
 const OMITTED: &str = "omitted";
 /// The most bytes in each text field of a record. The longest table name is within this limit.
 const TEXT_BYTES_MAX: usize = 512;
-/// The most distinct denials and failures in one queue.
+/// The most distinct records of denied or failed requests that one `Queue` holds.
 pub(crate) const REFUSALS_MAX: usize = 16;
-/// The most distinct changes in one queue.
+/// The most distinct records of accepted requests that one `Queue` holds.
 const CHANGES_MAX: usize = 128;
 
 /// One of the two audit logs. The logs are separate so that a flood of denied requests cannot displace the records of
@@ -140,7 +140,8 @@ impl Record {
 pub struct Queue(Vec<Record>);
 
 impl Queue {
-    /// Queues a record. If an equivalent record is already queued, that record's count is raised instead.
+    /// Queues a record. If a queued record has the same sender, outcome, action, table and detail, that record's count
+    /// is raised instead.
     pub fn push(&mut self, mut record: Record) {
         let max = if record.log() == Log::Changes { CHANGES_MAX } else { REFUSALS_MAX };
         if self.0.len() >= max && !self.0.iter().any(|it| it.repeats(&record)) {
@@ -169,14 +170,16 @@ impl Queue {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditCommand {
-    /// Reads a page, oldest first; the last page is empty. Only for the shard that leads the system group.
+    /// Reads one page of records, oldest first. An empty page marks the end of the log. Only the shard that leads the
+    /// system group serves this command.
     Read {
         /// The log to read.
         log: Log,
         /// The sequence number after which the page starts.
         after: u64,
     },
-    /// Reports a router's denials. Requires a node's certificate.
+    /// Adds the records of requests that a router has denied to the audit log. The sender must have a node's
+    /// certificate.
     Report(Vec<Record>),
 }
 

@@ -6,8 +6,8 @@ use std::ops::Bound;
 
 use forebay_core::message::JournalCursor;
 
-/// The number of removed keys that a `ChangeOrder` remembers at least, so that its readers learn of the removals. When
-/// a `ChangeOrder` forgets its removed keys, all cursors become invalid, and every reader starts again from the
+/// The minimum number of removed keys that a `ChangeOrder` remembers, so that its readers learn of the removals. When a
+/// `ChangeOrder` forgets its removed keys, all cursors become invalid, and every reader starts again from the
 /// beginning.
 const REMOVED_MIN: usize = 16_384;
 

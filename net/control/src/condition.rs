@@ -6,22 +6,22 @@ use forebay_core::message::peer::DiskFault;
 /// Why a running shard makes no progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stall {
-    /// The shard reports this fault.
+    /// The shard reports a fault of its disk: the disk is full, or hangs.
     Disk(DiskFault),
     /// The network between the shard and the peer that observes it loses large packets.
     LargePackets,
-    /// The shard reports no fault. It may be overloaded, or run an older release.
+    /// The shard reports no fault that would explain the stall. The shard may be overloaded, or run an older release.
     Unexplained,
 }
 
 /// A shard's health, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// The shard keeps up with its leaders.
+    /// The shard's replicas keep up with the leaders of their groups.
     Current,
-    /// The shard follows its leaders far more slowly than the other shards.
+    /// The shard's replicas store their leaders' log entries far more slowly than the replicas on other shards.
     Slow,
-    /// The shard runs, but does not follow its leaders.
+    /// The shard runs, but its replicas make no progress in storing their leaders' log entries.
     Stalled(Stall),
     /// The shard does not respond.
     Unreachable,
@@ -68,7 +68,8 @@ forebay_core::listed_enum! {
         Stuck,
         /// The member's WAL is far slower than the WALs of other shards.
         Slow,
-        /// The entries that the member needs were trimmed, so it receives a snapshot.
+        /// The log entries that the member needs were trimmed from the group's log, so the member receives a snapshot
+        /// instead.
         Copying,
         /// The member is far behind, and is catching up.
         Behind,
@@ -122,7 +123,7 @@ impl Cause {
         }
     }
 
-    /// Whether the member cannot acknowledge any entry.
+    /// Whether this problem keeps the member from acknowledging any log entry.
     #[must_use]
     pub fn blocks_entries(self) -> bool {
         !matches!(self, Cause::Slow | Cause::Copying | Cause::Behind | Cause::Few)

@@ -1,9 +1,10 @@
 //! The file `definitions`: a cluster node's copy of all tables' definitions, and of the archive's settings.
 //!
-//! Only three nodes have a member of the system group. On the other nodes, `forebay recover` takes the tables' indexes,
-//! streams, TTL, capacity, tags and other settings from this file. The file is a JSON object. Its field `archive` has
-//! the archive's settings, as the system group stores them. Its field `tables` has the bytes of each table's item, by
-//! table id. Older releases ignore the file.
+//! `forebay recover` needs each table's indexes, streams, TTL, capacity, tags and other settings. The system group
+//! stores these settings, but only three nodes have a member of that group. On the other nodes, the command takes the
+//! settings from this file. The file is a JSON object. Its field `archive` has the settings of the archive (the backup
+//! storage), as the system group stores them. Its field `tables` has, by table id, the bytes of the item that the
+//! system group keeps for each table. Older releases ignore the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +19,8 @@ use crate::admin::ClusterArchive;
 pub struct Definitions {
     /// The archive's settings. None if the cluster never had an archive.
     pub archive: Option<ClusterArchive>,
-    /// The encoded item of each table, which holds its record and settings, by table id.
+    /// The encoded item that the system group keeps for each table, by table id. The item holds the table's definition
+    /// and settings.
     pub tables: BTreeMap<u64, Vec<u8>>,
 }
 

@@ -1,21 +1,22 @@
 //! The control plane: the system group's state and decisions, the admin protocol, and operator HTTP.
 //!
 //! This crate does not depend on the shard's code. The shard that leads the system group passes events to the state
-//! machine in [`cluster`], and carries out the resulting writes and orders. The shard's side of this is in the crate
-//! `forebay-net`, in `shard/control`.
+//! machine in [`cluster`]. The state machine returns writes for the system group's log, and orders for other shards,
+//! such as to create or drop a group. The leading shard carries them out, with the code in `shard/control` of the crate
+//! `forebay-net`.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`cluster`] | tables, nodes, placement and keys, as the system group's leader decides them |
+//! | [`cluster`] | the decisions of the system group's leader: tables, nodes, replica placement and access keys |
 //! | [`admin`], [`recover`] | operators' commands to a node, and the responses |
-//! | [`audit`], [`rights`] | the audit log's records, and the rights of certificates |
-//! | [`operator`], [`metrics`], [`condition`] | `/health`, `/metrics` and `/status`, and the values that shards publish for them |
+//! | [`audit`], [`rights`] | the audit log's records, and what the holder of each certificate may do |
+//! | [`operator`], [`metrics`], [`condition`] | the operator HTTP server, and the metrics and health that it shows |
 //! | [`locator`] | finds the nodes of a cluster after their addresses have changed |
 //!
-//! The crate is optimised for size. The few functions that run for each request, such as a counter's update, are
-//! therefore `#[inline]`, so that they are compiled with their callers' optimisation level. JSON codecs are non-generic
-//! functions, such as [`admin::AdminCommand::from_json`], because a crate that called serde itself would compile the
-//! codecs again.
+//! The crate is compiled with optimisation for size, not for speed. The few functions that run for each request, such
+//! as a counter's update, are therefore `#[inline]`, so that they are compiled with their callers' optimisation level.
+//! JSON is encoded and decoded through non-generic functions, such as [`admin::AdminCommand::from_json`], which are
+//! compiled only here. If another crate called serde's generic functions itself, it would compile that code again.
 
 use forebay_client::frame;
 use forebay_ring::{link, machine, rejections, ring, tls};

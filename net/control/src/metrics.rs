@@ -1,4 +1,5 @@
-//! A shard's metrics, which other threads read without synchronizing with the shard.
+//! A shard's metrics, which other threads read without synchronizing with the shard. The readers are mainly the threads
+//! of the HTTP server for operators (the *control lane*).
 //!
 //! ```text
 //!   shard ────── load + store ───────► ShardMetrics ◄────── load ─────── control lane
@@ -10,9 +11,10 @@
 //! needs one. The `shard_metrics!` table in this file defines each value's field, kind, help text and name, so the
 //! metrics and their documentation cannot differ.
 //!
-//! *Invariant*: each value has one writer. That is the shard's thread, except for the disk's free space and hangs,
-//! which the threads that watch the disk write. The few values with several writers must be updated with `add_shared`
-//! or `set_part`. Any other second writer would lose updates, but could not corrupt memory.
+//! *Invariant*: each value has one writer. The writer is the shard's thread, except for the values about the disk's
+//! free space and about hung disk operations, which the threads that watch the disk write. The few exceptions that have
+//! several writers must be updated with `add_shared` or `set_part`. With any other method, a second writer would lose
+//! updates, but could not corrupt memory.
 
 mod disk_io;
 mod histogram;
@@ -198,12 +200,14 @@ macro_rules! shard_metrics {
             /// The number of clients' frames that were rejected before they were handled as requests, for each reason,
             /// in the order of `MetricNames::refusals`.
             pub refusals: Box<[Counter]>,
-            /// The writes refused because of overload, by [`Bottleneck`].
+            /// The number of writes refused because of overload, for each [`Bottleneck`] (the resource that was
+            /// exhausted).
             pub bottlenecks: [Counter; Bottleneck::ALL.len()],
             /// The time from a request's arrival until its reply is passed to the connection, by the index of the
             /// request kind.
             pub latency: Box<[LatencyHistogram]>,
-            /// The latencies of item requests, by stage.
+            /// The latency histograms of requests for items, one for each stage in which a request can wait, such as a
+            /// page read.
             pub timings: Timings,
             /// The oldest disk operation in flight.
             pub disk_io: DiskIo,
@@ -213,8 +217,8 @@ macro_rules! shard_metrics {
             /// The number of this shard's handshakes that peers have rejected, for each reason, in the order of
             /// [`hello_refusal_names`](crate::link::hello_refusal_names).
             pub refused_by_peers: Box<[Counter]>,
-            /// Counts of the responses to item requests, by table, excluding redirects. The shard updates them with
-            /// `try_lock`, so it never blocks.
+            /// Counts of the responses to item requests, by table. Responses that redirect the client to another shard
+            /// are not counted. The shard updates the counts with `try_lock`, so it never blocks.
             pub tables: Mutex<TableCounts>,
             refusal_details: Mutex<RefusalDetails>,
             partitions: Mutex<Vec<PartitionStatus>>,
@@ -662,8 +666,9 @@ impl ShardMetrics {
         }
     }
 
-    /// Counts of rejections, each with the name of its reason. They cover the peer messages that this shard has
-    /// rejected, and this shard's handshakes that peers have rejected for a reason that is not routine.
+    /// Returns counts of rejections, each with a name. The peer messages that this shard has rejected are counted under
+    /// the name of the reason. One further count is the total of this shard's handshakes that peers have rejected,
+    /// leaving out the reasons that occur in normal operation.
     pub fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let links = link_refusal_names().zip(self.link_refusals.iter().map(Counter::get));
         let by_peers = self.refused_by_peers_for().map(|(_, count)| count).sum();
@@ -686,8 +691,9 @@ impl ShardMetrics {
         all.map(|(reason, counter)| (*reason, counter.get()))
     }
 
-    /// Moves the newest details of rejected messages out of `words`, and publishes them. Never blocks: while a reader
-    /// holds the lock, the details stay in `words` for the next call.
+    /// Publishes the texts in `words`, each of which describes a recent rejected peer message, for the log. The texts
+    /// are moved out of `words`. Never blocks: while a reader holds the lock, the texts stay in `words` for the next
+    /// call.
     pub fn publish_refusals(&self, words: &mut RefusalDetails) {
         if !words.is_empty()
             && let Ok(mut held) = self.refusal_details.try_lock()
@@ -700,8 +706,8 @@ impl ShardMetrics {
         self.refusal_details.lock().unwrap_or_else(PoisonError::into_inner).take(name)
     }
 
-    /// Stores the status of the node's background jobs, in JSON, for the shard to serve. The call can block, so it must
-    /// not be made on a shard's thread.
+    /// Stores the status of the node's background jobs, in JSON, so that the shard can return it to an admin command.
+    /// The call can block, so it must not be made on a shard's thread.
     pub fn publish_jobs(&self, json: String) {
         *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
     }
@@ -711,8 +717,8 @@ impl ShardMetrics {
         self.jobs_json.try_lock().ok().map(|json| json.clone())
     }
 
-    /// Stores the node's copy of the table definitions, for the shard to serve. The call can block, so it must not be
-    /// made on a shard's thread.
+    /// Stores the node's copy of the table definitions, so that the shard can return it to a recovery command. The call
+    /// can block, so it must not be made on a shard's thread.
     pub fn publish_definitions(&self, definitions: Definitions) {
         *self.definitions.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions);
     }
@@ -743,7 +749,8 @@ impl ShardMetrics {
         }
     }
 
-    /// The status of moves, as last published.
+    /// The status of the replica moves between shards, as last published. None unless this shard led the system group
+    /// at that time.
     #[must_use]
     pub fn moves(&self) -> Option<MovesStatus> {
         self.moves.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -46,16 +46,17 @@ impl std::fmt::Display for Limit {
 /// cluster version 13 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// A number that grows with every change. It is at least the wall-clock time of the change, in Unix milliseconds.
-    /// The policy of a recreated cluster thus has a higher revision than the previous cluster's policy, so routers that
-    /// have cached the previous policy accept the new one.
+    /// The policy's version number, which grows with every change. It is at least the wall-clock time of the change, in
+    /// Unix milliseconds. The policy of a recreated cluster thus has a higher revision than the previous cluster's
+    /// policy. That matters to routers that have cached the previous policy, because they accept only a higher
+    /// revision.
     pub revision: u64,
     /// The limits by certificate name, such as `client.shop`. Any other certificate has all rights of its role.
     pub certificates: BTreeMap<String, Limit>,
 }
 
 impl Policy {
-    /// The restriction or revocation of this identity, if it has one.
+    /// Returns the restriction or revocation of the certificates with the name `identity`. None if they have neither.
     pub fn limit(&self, identity: &str) -> Option<&Limit> {
         self.certificates.get(identity)
     }
@@ -139,13 +140,14 @@ pub enum RightsCommand {
     Set {
         /// The name in the certificates.
         name: String,
-        /// The new limit. None gives the certificates all rights of their role.
+        /// The new restriction or revocation. None lifts a restriction, so that the certificates have all rights of
+        /// their role.
         limit: Option<Limit>,
     },
     /// Reads the policy. Only the shard that leads the system group accepts this command.
     List,
-    /// Reads the shard's local copy of the policy, if that copy is newer than this revision. Otherwise the response is
-    /// `Accepted`. Every shard accepts this command.
+    /// Reads the shard's local copy of the policy. The field is the revision that the sender already has. If the
+    /// shard's copy is not newer, the response is only `Accepted`. Every shard accepts this command.
     Poll(u64),
 }
 

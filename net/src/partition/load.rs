@@ -1,4 +1,6 @@
-//! Loads a partition from its reserved rows or from its parent's split entry, and logs its configuration.
+//! Loads a partition's state on its leader, and logs the partition's configuration. The state comes from the *reserved
+//! rows*: the B-tree rows that are not items, such as locks and cursors. A partition that a split has just created gets
+//! its state from the split's log entry instead.
 
 use forebay_core::changes::feed::{self, Feed, Head};
 use forebay_core::changes::{ChangeLog, Config, Queue, QueuePhase, State, rows};
@@ -49,8 +51,9 @@ impl Partition {
         Ok(partition)
     }
 
-    /// Loads the partition's change queue, unless it is loaded already: the configuration, and the cursors of the
-    /// indexes, the stream and the other regions. Archiving does not need the queue.
+    /// Loads the partition's change queue, unless it is loaded already. The change queue is the part of the change log
+    /// that the indexes, the stream and the other regions read. Loading reads the queue's configuration, and the
+    /// cursors of those consumers. Archiving does not need the queue.
     #[inline]
     pub(crate) fn load_queue(&mut self, log: &mut Log<'_>) -> Result<(), Blocked> {
         if let QueuePhase::Unloaded = self.changes.phase {
@@ -109,17 +112,19 @@ impl Partition {
         Ok(mark)
     }
 
-    /// The transaction state that the child inherits if a split is proposed now: the clock, and the *floor*, which is
-    /// the start time up to which no attempt can commit any more. None if there is nothing to inherit.
+    /// Returns the transaction state that the child inherits if a split is proposed now. That state is the partition's
+    /// clock for transactions, and its *floor*: a transaction attempt that began at or before the floor can no longer
+    /// commit. None if there is nothing to inherit.
     pub(crate) fn clock_for_child(
         &self,
         replica: ReplicaView<'_>,
         now_micros: u64,
     ) -> Option<Inheritance> {
         let (mut passed, feed) = (self.locks.inheritance(now_micros), &self.changes.feed);
-        // **Rule (rising timestamps).** The child's timestamps must be later than its parent's. But a child inherits
-        // nothing from a stopped archive feed. So if that feed's last timestamp lies in the future, the child gets it
-        // through the transactions' clock.
+        // **Rule (rising timestamps).** The child's timestamps must be later than its parent's. While the parent is
+        // archived, the child inherits the last timestamp of the parent's feed (the change log as the archive reads
+        // it). From a stopped feed, the child inherits nothing. So if a stopped feed's last timestamp lies in the
+        // future, pass it to the child as the transactions' clock.
         if !feed.is_running()
             && feed.time_micros() > now_micros + SKEW_MICROS_MAX
             && replica.has_version(ClusterVersion::TRANSACTIONS)
@@ -149,11 +154,14 @@ fn stored_feed(log: &mut Log<'_>, has_transactions: bool) -> Result<Feed, Blocke
         return Ok(Feed::default());
     }
     let mut head = log.rows().head_at(u64::MAX)?.unwrap_or_default();
-    // The change queue's rows also record positions in the archive's feed. Those positions must never decrease. So the
-    // feed continues after the last such position, even if `forebay recover` has removed the feed's own last rows.
+    // The change log has two sequences of rows: the *feed* for the archive, and the *queue* for the other consumers.
+    // Each queue row also stores a feed position. The search for the archive's records among the queue's rows requires
+    // that those positions never decrease. So the feed continues after the last position stored in the queue, even if
+    // `forebay recover` has removed the feed's own last rows.
     head.position = head.position.max(log.rows().tail()?.shared_position);
-    // The group has reserved rows. If transactions or the change queue account for them, the partition may never have
-    // been archived. Otherwise the rows are left over from archiving that `forebay recover` has ended.
+    // Decide whether the partition was never archived. The group has reserved rows (rows that are not items), but those
+    // may belong to transactions or to the change queue instead of to the archive. If neither explains them, the rows
+    // are left over from archiving that `forebay recover` has ended.
     let is_unused = head == Head::default()
         && log.replica().lineage().and_then(Lineage::inherited_feed).is_none()
         && (has_transactions || log.rows().place_at(u64::MAX)?.is_some());

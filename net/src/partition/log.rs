@@ -18,8 +18,9 @@ use crate::replication::{NotProposed, Proposal, Replication};
 pub(crate) enum Mark {
     /// Reached when the WAL record that creates or drops a group is durable. The ticket identifies that record.
     Ticket(Ticket),
-    /// Reached when the group has applied the slot, provided that this member is still the leader in the given term.
-    /// The term matters because another leader could put a different entry in the same slot.
+    /// Reached when the group has applied the slot, provided that this member is still the leader in the given `Term`
+    /// (one uninterrupted period of leadership). The term matters because another leader could put a different entry in
+    /// the same slot.
     Slot(GroupOrdinal, Slot, Term),
 }
 
@@ -45,8 +46,8 @@ impl Mark {
 #[derive(Debug)]
 pub(crate) enum Blocked {
     /// The store has no space right now, or the group is changing its members or leader. The request waits instead of
-    /// failing. Clients therefore do not notice a replica's replacement, and a leader transfer only delays them by
-    /// milliseconds.
+    /// failing. Because requests wait, clients get no errors while a replica is replaced, and a leader transfer only
+    /// delays them by milliseconds.
     Stalled,
     /// The operation needs this B-tree page, which is not cached and must be read from disk first.
     Page(PageRef),
@@ -106,7 +107,8 @@ pub(crate) struct Log<'a> {
     /// The time that decides which rows have expired, in microseconds since 1970. After a jump of the wall clock, it is
     /// earlier than `unix_micros` by the size of the jump.
     pub(crate) expiry_micros: u64,
-    /// True only within [`Log::trimming`].
+    /// Whether the entry that is being appended is a trim, which deletes change log rows and is exempt from flow
+    /// control. True only within [`Log::trimming`].
     pub(crate) is_trimming: bool,
 }
 
@@ -118,7 +120,8 @@ impl Log<'_> {
         self.append_with_retry_record(entry, None)
     }
 
-    /// Like [`Log::append`], for an entry that may have a retry record.
+    /// Like [`Log::append`], but can store a *retry record* in the entry. That record holds the write's id and its
+    /// response, so that a retry of the write gets the same response instead of running again.
     #[inline(always)]
     pub(crate) fn append_with_retry_record(
         &mut self,
@@ -172,9 +175,10 @@ impl Log<'_> {
         }
     }
 
-    /// Runs `append`, which appends a trim: an entry that deletes about `bytes` of change log rows. Neither the store's
-    /// write pacer nor flow control delays a trim. On a saturated shard, clients' waiting writes take all the capacity
-    /// that those two limiters release. Trims would starve, and the change logs would grow without limit.
+    /// Runs `append`, which appends a trim: an entry that deletes about `bytes` of change log rows. The trim is exempt
+    /// from two limiters: the store's pacing of writes, and flow control for lagging followers. On a saturated shard,
+    /// clients' waiting writes take all the capacity that those limiters release. Without the exemption, trims would
+    /// therefore starve, and the change logs would grow without limit.
     pub(crate) fn trimming(
         &mut self,
         bytes: u64,

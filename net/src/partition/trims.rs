@@ -12,21 +12,23 @@ use forebay_storage::store::Visit;
 use super::{Blocked, Log, Partition, compat, completed};
 
 const TIDY_NANOS: u64 = Nanos::PER_SECOND;
-/// The most trim entries that one call appends for one change log. Before cluster version 14, each trim deletes only a
-/// few rows.
+/// The most trim entries that one call appends for one change log. A trim entry deletes delivered rows. One call may
+/// need several, because before cluster version 14 each trim deletes only a few rows.
 pub(super) const TRIMS_MAX: usize = 16;
 /// A consumer's acknowledgement triggers a trim at once if at least this many rows can be trimmed. Fewer rows wait for
 /// the timer.
 const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
-/// The most rows that the leader reads to find the age of a backlog.
+/// The most change log rows that the leader reads to find a consumer's oldest undelivered record, whose timestamp gives
+/// the age of the consumer's backlog.
 const DATING_ROWS_MAX: usize = 64;
 
 /// The state that a partition keeps between trims of its change log.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
     is_scheduled: bool,
-    /// The archive's [position](forebay_core::changes::feed::Feed::released) at the last lookup of [`Queue::held`], the
-    /// queue's rows that the archive still needs. The lookup is repeated only when that position changes.
+    /// The [position](forebay_core::changes::feed::Feed::released) up to which the archive no longer needed records,
+    /// when [`Queue::held`] was last computed. `Queue::held` is the range of the change queue's rows that the archive
+    /// still needs. It is computed again only when this position changes. None before the first computation.
     released: Option<u64>,
 }
 
@@ -45,9 +47,9 @@ impl Partition {
         consumer: Consumer,
         acknowledged: (u64, u64),
     ) -> Result<(), Blocked> {
-        // **Rule (cursors).** Move the cursor only if the stored record matches the acknowledgement in both position
-        // and timestamp. The position alone is not enough, because after `forebay recover` a different record may have
-        // that position.
+        // **Rule (cursors).** A cursor may pass only records that were delivered. So move the cursor only if the stored
+        // record matches the acknowledgement in both position and timestamp. The position alone is not enough, because
+        // after `forebay recover` a different record may have that position.
         if self.queue().cursor(consumer).is_some_and(|it| it.position < acknowledged.0)
             && let Some(place) = log.rows().place_at(acknowledged.0)?
             && (place.position, place.time_micros) == acknowledged
@@ -78,9 +80,10 @@ impl Partition {
         self.tidy(log, true);
     }
 
-    /// Maintains the change queue. It closes a finished stream shard, drops the cursors of regions whose backlog is
-    /// over the limit, trims delivered rows, and logs the cursors. Unless `is_thorough`, it skips work that is too
-    /// small to be worth a log entry. If the store rejects an entry now, the timer tries again.
+    /// Maintains the change queue, which is the part of the change log that indexes, the stream and other regions read.
+    /// This function drops the cursors of regions whose backlog is over the limit, and closes the partition's DynamoDB
+    /// Streams shard if that is due. It also trims delivered rows, and logs the cursors. Unless `is_thorough` is set,
+    /// it skips work that is too small to be worth a log entry. If the store rejects an entry now, a timer tries again.
     pub(super) fn tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) {
         if log.replica().leads()
             && self.changes.queue().is_some()
@@ -99,9 +102,9 @@ impl Partition {
             || self
                 .log_control(log, |it, now, to| it.configure(it.config(), epoch, now, to))
                 .is_ok();
-        // On a full disk, trim even a few rows at once, because the next deliveries need their space. A record that
-        // only logs the cursors frees no space, and would use up the disk's last reserve. So only the timer
-        // (`is_thorough`) logs such a record.
+        // On a full disk, trim even a few rows at once, because the next deliveries need the space of those rows. In
+        // contrast, a record that only logs the cursors frees no space, and would use up the disk's last reserve. So
+        // such a record is logged only when the timer fires (`is_thorough`), not after each acknowledgement.
         let trims_all = is_thorough || log.replica().is_disk_full();
         is_done &= self.find_held(log)? && self.trim_queue(log, trims_all)?;
         if is_thorough && self.queue().has_unlogged_progress() {
@@ -117,8 +120,9 @@ impl Partition {
         Ok(is_done)
     }
 
-    /// Finds the queue's rows that the archive still needs, and that must not be trimmed. Returns false if a row that
-    /// the search needs is not applied yet.
+    /// Finds the change queue's rows that must not be trimmed because the archive still needs them. One row can store a
+    /// change both for the queue's consumers and for the archive. Returns false if a row that the search needs is not
+    /// applied yet.
     fn find_held(&mut self, log: &mut Log<'_>) -> Result<bool, Blocked> {
         let (shared, known) = (self.queue().shared_position(), self.queue().held());
         let released = self.changes.feed.released().min(shared);
@@ -129,7 +133,8 @@ impl Partition {
         } else {
             let found = if known.is_some() { known } else { shared_row(log, shared)? };
             let Some(Span { last, .. }) = found else { return Ok(false) };
-            // Store the first search's result, so that it is not repeated if the second search has to wait for a page.
+            // Two searches find the last and the first row that the archive needs. Store the last row now, so that its
+            // search is not repeated if the search for the first row has to wait for a page.
             let after = self.queue().state().trimmed;
             self.queue().set_held(known.or(Some(Span { after, last })));
             let Some(first) = shared_row(log, released + 1)? else { return Ok(false) };
@@ -144,8 +149,8 @@ impl Partition {
     fn trim_queue(&mut self, log: &mut Log<'_>, trims_all: bool) -> Result<bool, Blocked> {
         for _ in 0..TRIMS_MAX {
             let span = self.queue().trimmable();
-            // Only rows that had to be delivered count here. A trim writes a row itself, and that row must not trigger
-            // the next trim.
+            // `has_due` says whether the trimmable rows include any that a consumer needed. A trim writes a row itself,
+            // which no consumer needs. If that row counted, each trim would trigger another.
             let has_due = span.rows() > 0 && span.after.position < self.queue().due();
             if span.rows() < TRIM_ROWS_MIN && !(trims_all && has_due) {
                 return Ok(true);
@@ -187,8 +192,8 @@ fn move_cursor(
     Ok(())
 }
 
-/// The queue's first applied row that also stores an archive record, at or after `feed_position` in the archive's feed.
-/// None if there is no such row.
+/// Finds the change queue's first applied row that also stores a record for the archive, at or after `feed_position`.
+/// That position counts the archive's records (its *feed*), not the queue's. None if there is no such row.
 fn shared_row(log: &mut Log<'_>, feed_position: u64) -> Result<Option<Span>, Blocked> {
     let Some(from) = log.rows().find_shared(feed_position)? else { return Ok(None) };
     Ok(log.rows().first_queued(from, false, |it| Span { after: it.start(), last: it.place() })?)

@@ -65,8 +65,8 @@ pub(super) struct Buffers {
 }
 
 impl Partition {
-    /// Proposes one entry that applies the write and stores it for the change log's consumers. The queue must be
-    /// [loaded](Partition::load_queue).
+    /// Proposes one entry that applies the write and stores it for the change log's consumers. The partition's change
+    /// queue, which has the consumers' configuration and cursors, must be [loaded](Partition::load_queue).
     pub(crate) fn propose(
         &mut self,
         log: &mut Log<'_>,
@@ -77,9 +77,9 @@ impl Partition {
         let mut buffers = std::mem::take(&mut log.agenda.buffers);
         let proposed = self.read_old(log, write.key, &mut buffers.old).and_then(|stored| {
             let stamp = self.changes.feed.is_running().then(|| self.stamp(log, cause));
-            // The archive's record normally shares a row with the queue's record. On a full disk it gets a row of its
-            // own. The queue's row, which holds a deleted item's old image, can then be trimmed without waiting for the
-            // archive.
+            // Normally one row stores the change both for the archive and for the change queue (which indexes, the
+            // stream and other regions read). On a full disk, the archive gets a separate row. The queue's row also
+            // holds the item's old value, and can then be trimmed without waiting for the archive.
             let may_share =
                 stamp.is_some() && self.changes.needs_old_values() && !log.replica().is_disk_full();
             let input = LeaderWrite {
@@ -114,16 +114,17 @@ impl Partition {
         }
         self.locks.note_write(write.key);
         self.stop_run_over_budget(log)?;
-        // **Rule (commit space).** A transaction's commit skips the checks below, because they ran when the transaction
-        // was prepared. If an index was added since then and the item's key for that index is invalid, the index just
-        // omits the item. A commit does not skip the checks in a recovered partition that still waits for its
-        // configuration. In such a partition the committed value would get no version, and another region's older value
-        // would replace it.
+        // **Rule (commit space).** A prepared transaction must be able to commit, even if the partition is throttled or
+        // its disk is full. So a commit skips the checks below, which already ran when the transaction was prepared. If
+        // an index was added since then and the item's key for that index is invalid, the index just omits the item.
+        // The exception is a recovered partition that still waits for its configuration: there, `check_backlog` below
+        // rejects the commit until the configuration arrives. Otherwise the committed value would be stored without a
+        // global table's version, and another region's older value could replace it.
         if is_commit && !self.awaits_config() {
             return Ok(());
         }
-        // A write from another region skips these checks. That region may have other indexes, so its items need not fit
-        // the indexes here.
+        // A write from another region skips the next two checks. In particular, that region may have other indexes, so
+        // its items need not have valid keys for this region's indexes.
         if cause != Cause::Remote {
             self.check_not_leaving()?;
             write.item.map_or(Ok(()), |item| self.check_index_keys(item))?;
@@ -134,7 +135,9 @@ impl Partition {
         Ok(self.check_backlog(log.unix_micros)?)
     }
 
-    /// **Rule (binding locks).** Rejects a plain write of a locked key. The caller may let it wait and try again.
+    /// Rejects a write outside a transaction if a transaction has locked the key. The caller may let the write wait and
+    /// try again. **Rule (binding locks).** A lock blocks such writes as soon as it is proposed, even before it is
+    /// chosen.
     #[inline]
     pub(crate) fn check_unlocked(&mut self, key: &[u8], now: Nanos) -> Result<(), Refusal> {
         if !self.locks.is_locked(key) || planted::has(Bug::WriteThroughLock) {
@@ -144,8 +147,8 @@ impl Partition {
         Err(Refusal::conflict().retry_after(LOCK_RETRY_NANOS))
     }
 
-    /// **Rule (region drain).** Rejects a write if this region's replica of the global table is being removed, because
-    /// the write might never reach another region.
+    /// Rejects a write if this region's replica of the global table is being removed. **Rule (region drain).** A
+    /// replica is removed only after its writes have reached the other regions, and a new write might never reach them.
     pub(crate) fn check_not_leaving(&self) -> Result<(), Refusal> {
         if !self.changes.queue().is_some_and(Queue::is_leaving)
             || planted::has(Bug::WriteWhileLeaving)
@@ -164,8 +167,9 @@ impl Partition {
             .map_err(|(_, words)| Refusal::new(ErrorCode::InvalidItem, words))
     }
 
-    /// Rejects a write if a consumer of the change log lags too far behind. Also rejects it if the partition does not
-    /// know its consumers yet, because it still waits for its configuration after a split or a recovery.
+    /// Rejects a write if an index or the stream lags too far behind the change log. Also rejects the write if the
+    /// partition does not know its indexes and stream yet, because it still waits for its configuration after a split
+    /// or a recovery.
     pub(crate) fn check_backlog(&self, now_micros: u64) -> Result<(), Refusal> {
         let (words, retry_nanos) = match &self.changes.phase {
             QueuePhase::Heir => (

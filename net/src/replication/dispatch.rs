@@ -40,8 +40,9 @@ impl Replication {
         (links, Arrival { members, transfers, comparisons, leaving, wal_check, inbox, store, now })
     }
 
-    /// Handles the received mesh messages, and sends those that are due. Mesh messages decide which shards keep links,
-    /// report the shards' status, and ask for WAL positions.
+    /// Handles the received mesh messages, and sends those that are due. The *mesh* is the set of links between shards.
+    /// Its messages decide which shards keep links, report the shards' status, and ask a peer how far it has seen the
+    /// sender's WAL.
     pub(super) fn run_mesh(&mut self, store: &Store, now: Nanos) {
         let Replication { members, mesh, wal_check, .. } = self;
         for (from, step) in std::mem::take(&mut mesh.inbox) {
@@ -148,8 +149,9 @@ impl Sink for Arrival<'_> {
     }
 
     fn mesh(&mut self, from: Peer, step: MeshStep) {
-        // A reported WAL position is compared at once, not queued. If it shows that this shard's WAL was rolled back,
-        // the store must fail before any further message is handled.
+        // `Position` says how far the peer has seen this shard's WAL. Compare it with the WAL at once, instead of
+        // queueing it. If the WAL ends earlier, it was rolled back, and the store must fail before any further message
+        // is handled.
         if let MeshStep::Position { incarnation, durable_lsn } = step {
             let remembered = Remembered { incarnation, durable_lsn };
             return self.wal_check.compare(self.store, from, remembered);

@@ -1,8 +1,9 @@
 //! The members on this shard: steps each group's Paxos replica, and executes its effects on the store and the
 //! outbox.
 //!
-//! A Put enters at [`Members::propose`], and a peer's message at [`Members::receive`]. Elections start from
-//! ticks ([`Members::tick_woken`]). All of them end in [`Members::carry_out`].
+//! A Put enters at [`Members::propose`], and a peer's message at [`Members::receive`]. Elections start from *ticks*
+//! ([`Members::tick_woken`]), the calls that let a Paxos replica act on its timers and pending work. All three paths
+//! end in [`Members::carry_out`].
 
 mod leadership;
 mod reads;
@@ -42,14 +43,15 @@ use super::state_transfer::{Progress, Want};
 use super::trim::Trimming;
 use super::{Event, TURN_STEPS_MAX};
 
-/// The most senders that a member remembers although none of its known configurations lists them. The member needs
-/// their addresses to respond.
+/// The most senders that a member remembers although they are in no membership configuration that the member knows. The
+/// member needs their addresses to respond.
 const STRANGERS_MAX: usize = 4;
 
-/// The most ticks of woken members in one turn. Each may cause several messages, and as many responses.
+/// The most woken members that are ticked in one turn. A member is woken when its timer is due or a peer's state has
+/// changed. The number is limited because each tick may cause several messages, and as many responses.
 const TICKS_MAX: usize = TURN_STEPS_MAX / 4;
-/// The most ticks of woken members in a turn in which received messages are still waiting. The limit is lower because
-/// the waiting messages may be the very responses whose timeouts the ticks would fire.
+/// The most woken members that are ticked in a turn in which received messages are still waiting. This limit is lower
+/// than `TICKS_MAX`, because a tick could time out a request whose response is among the waiting messages.
 const BACKLOG_TICKS_MAX: usize = TURN_STEPS_MAX / 32;
 
 /// Why a write was not proposed. The write had no effect.
@@ -81,7 +83,7 @@ pub(super) struct Member {
     /// The rebuild or snapshot that the member needs in order to get the group's data. None if it needs neither.
     pub(super) want: Option<Want>,
     pub(super) progress: Option<Box<Progress>>,
-    /// Whether the member's state is corrupt, and waits to be replaced.
+    /// Whether the member's data is corrupt, and waits to be replaced with a copy from another replica.
     pub(super) stopped: bool,
     /// The earliest time for the next attempt to transfer leadership.
     pub(super) hand_over_at: Nanos,
@@ -89,8 +91,8 @@ pub(super) struct Member {
     due: Option<Nanos>,
     /// The cached result of the last lease check: the time of that check, and the time at which the lease ends.
     lease: (Nanos, Nanos),
-    /// The recent senders that none of this member's known configurations lists, each with its shard, so that responses
-    /// can reach them.
+    /// The recent senders that are in no membership configuration that this member knows. Each is stored with its
+    /// shard, so that responses can reach it.
     pub(super) strangers: Vec<(MemberId, Peer)>,
     /// The shards that have members of this group, as last registered in [`Partners`].
     pub(super) partners: Vec<Peer>,
@@ -102,8 +104,8 @@ pub(super) struct Member {
     pub(super) late: VecDeque<Late>,
 }
 
-/// Reused buffers for what the store reports about the groups: which records are durable, and which slots are applied,
-/// checkpointed or unreadable.
+/// Reused buffers for what the store reports about the groups: which WAL records are durable, and which slots are
+/// applied, checkpointed or unreadable.
 #[derive(Debug, Default)]
 struct Reported {
     persisted: Vec<(GroupOrdinal, PersistId)>,
@@ -119,13 +121,15 @@ pub struct Members {
     pub(super) partners: Partners,
     pub(super) pair_effects: Vec<PairEffect>,
     pub(super) events: Vec<Event>,
-    /// The members, indexed by their groups' ordinals.
+    /// The members, indexed by their groups' ordinals. An ordinal is a small number that identifies a group within this
+    /// shard.
     pub(super) list: Vec<Option<Box<Member>>>,
     pub(super) by_group: IdMap<GroupId, GroupOrdinal>,
     /// The groups whose member on this shard has started to need a snapshot since this list was last processed.
     pub(super) snapshot_needs: Vec<GroupOrdinal>,
-    /// The groups whose storage replica on this shard has asked for a snapshot since this list was last processed, even
-    /// if it had asked before. State transfer checks whether each of these replicas can discard its outdated data.
+    /// The groups whose storage replica on this shard has asked for a snapshot since this list was last processed.
+    /// Unlike `snapshot_needs`, this list also gets a group whose replica had asked before. `StateTransfers` checks
+    /// whether each of these replicas can discard its outdated data.
     pub(super) outdated: Vec<GroupOrdinal>,
     /// The groups that this shard leads, and whose state may have changed since their last status report.
     pub(super) news: Vec<GroupOrdinal>,
@@ -141,15 +145,17 @@ pub struct Members {
     pub(super) has_contradicted: bool,
     due: BTreeSet<(Nanos, GroupOrdinal)>,
     pub(super) effects: Vec<Effect>,
-    /// The group's split history, taken from the `Trimmed` message that is being handled. None at all other times.
+    /// The group's split history, while a `Trimmed` message is being handled. With that message, the leader says that
+    /// it has deleted the start of its log. The history names the splits in the deleted entries, whose children this
+    /// shard may still have to create. None at all other times.
     passing: Option<Lineage>,
     /// A reused buffer for a message's entries. It is empty between two messages.
     pub(super) offered: Vec<Offered<'static>>,
     pub(super) arrivals: Arrivals,
     pub(super) outbox: Outbox,
     pub(super) flow: Flow,
-    /// The groups that are led here, and have proposed entries that some member has not logged yet. Flow control
-    /// measures their lag.
+    /// The groups that this shard leads, and that have proposed entries which some member has not written to its WAL
+    /// yet. Flow control measures how far those members lag.
     pub(super) ahead: Vec<GroupOrdinal>,
     pub(super) looked_at: Nanos,
     pub(super) yield_at: Nanos,
@@ -158,14 +164,15 @@ pub struct Members {
     pub conditions: Conditions,
     /// The recent round-trip times to each peer.
     pub round_trips: RoundTrips,
-    /// For each peer, the send time of the last [heartbeat](crate::link::Sink::caught_up) that this shard has caught up
-    /// with: all group messages that the peer had queued when it acknowledged that heartbeat have arrived.
+    /// For each peer, a time at which this shard sent it a [heartbeat](crate::link::Sink::caught_up). It is the latest
+    /// heartbeat for which this holds: all Paxos messages that the peer had queued when it acknowledged the heartbeat
+    /// have arrived on this shard.
     pub(super) caught_up_at: BTreeMap<Peer, Nanos>,
     /// The peers with full disks.
     pub full_disks: FullDisks,
     /// The shards that routers cannot reach.
     pub reachability: Reachability,
-    /// The store's reports of durable records that have not been passed to the Paxos replicas yet.
+    /// The store's reports of durable WAL records that have not been passed to the Paxos replicas yet.
     persisted: VecDeque<(GroupOrdinal, PersistId)>,
     pub(super) checkpointed: VecDeque<(GroupOrdinal, Slot)>,
     /// Reused buffers, which are empty between two polls of the store.
@@ -175,15 +182,17 @@ pub struct Members {
     pub(super) trimming: Trimming,
     /// Counts of the peers' messages that were ignored.
     pub ignored: IgnoredMessages,
-    /// After a restart, the peers that have [checked the WAL](super::wal_check). None if there is nothing to check.
+    /// After a restart, the peers that have reported how far they had seen this shard's WAL, which [would reveal a
+    /// rollback](super::wal_check). The members exchange Paxos messages only with these peers. None if no such check
+    /// has begun; then all peers are allowed.
     pub(super) checked_peers: Option<HashSet<Peer>>,
     /// The number of times that a member on this shard has become its group's leader and begun to serve.
     pub terms: u64,
     /// The received messages that were addressed to a member which this shard does not have: each one's sender, group
     /// and addressee.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
-    /// The index in `list` at which [`Members::relics`] continues its routine check for obsolete members. Each call
-    /// checks only a few members, in rotation.
+    /// The index in `list` at which [`Members::relics`] continues its routine search for obsolete members, which the
+    /// system group may tell this shard to drop. Each call checks only a few members, in rotation.
     pub(super) asked_next: usize,
     random: u64,
 }
@@ -377,7 +386,7 @@ impl Members {
         self.wake_shared_with(peer, |_, _| true);
     }
 
-    /// Wakes the members whose leader is on `peer` or unknown, so that they can start an election.
+    /// Wakes the members whose leader is on `peer`, and those that know no leader, so that they can start an election.
     pub(super) fn wake_led_by(&mut self, peer: Peer) {
         self.wake_shared_with(peer, |partners, ordinal| partners.may_follow(ordinal, peer));
     }
@@ -467,9 +476,10 @@ impl Members {
             if let Some((ordinal, upto)) = self.persisted.pop_front() {
                 self.step(store, ordinal, Input::Persisted { upto }, now);
             } else if let Some((ordinal, slot)) = self.checkpointed.pop_front() {
-                // After a split, the member may report a checkpoint only up to a slot that is safe to trim for both
-                // halves. Update that limit before the replica learns of the checkpoint, because an idle group reports
-                // each checkpoint to its leader only once.
+                // A reported checkpoint allows the log to be trimmed up to its slot. But the entries from a split on
+                // must stay until the split's child has durable data too. `vouch` updates the highest slot that the
+                // member may therefore report. Call it before the replica learns of the checkpoint, because an idle
+                // group reports each checkpoint to its leader only once.
                 self.vouch(store, ordinal);
                 self.step(store, ordinal, Input::Checkpointed { slot }, now);
                 if let Some(member) = self.find(ordinal) {
@@ -551,9 +561,9 @@ impl Members {
         }
     }
 
-    /// Handles a peer's message for one group. Checks that the addressee is a member on this shard, and that the sender
-    /// is not known to be on another shard than `from`. Then passes the message to the Paxos replica, and updates the
-    /// bound on how stale the member's data can be.
+    /// Handles a peer's message for one group. The message is dropped if its addressee is not a member on this shard,
+    /// or if its sender is known to be on a shard other than `from`. Otherwise this function passes the message to the
+    /// Paxos replica, and updates the bound on how stale the member's data can be.
     pub(super) fn receive(
         &mut self,
         store: &mut Store,
@@ -577,8 +587,9 @@ impl Members {
             member.strangers.truncate(STRANGERS_MAX - 1);
             member.strangers.insert(0, (route.from, from));
         }
-        // A `Trimmed` message moves the start of a log replica's log forward. Ignore it while a snapshot is being
-        // committed. Otherwise the log could begin after the snapshot's slot, and leave a gap.
+        // A log replica is a member that has the group's log but no data. A `Trimmed` message moves the start of its
+        // log forward. Ignore the message while a snapshot is being committed on this member. Otherwise the log could
+        // begin after the snapshot's slot, and the entries in between would be missing.
         let moves_log =
             matches!(message, Message::Trimmed { .. }) && member.role == MemberRole::Log;
         let ordinal = ordinal.expect("just found");
@@ -673,8 +684,9 @@ impl Members {
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;
-        // The group's configuration lists this member as a storage replica, but the member discarded its data before a
-        // restart, and now has only its log. No leader offers such a member a snapshot, so the member asks for one.
+        // The group's membership lists this member as a storage replica (one with data), but the member discarded its
+        // data before a restart, and now has only its log. No leader offers such a member a snapshot, so the member
+        // asks for one.
         if member.role == MemberRole::Log && member.want.is_none() && member.is_promoted() {
             self.wants(
                 ordinal,
@@ -696,8 +708,9 @@ impl Members {
         match effect {
             Effect::PersistPromise { id, ballot } => store.persist_promise(ordinal, id, ballot),
             Effect::PersistBase { id, base, configuration } => {
-                // **Rule (every path).** The log is about to begin after `base`, so this member never applies the split
-                // entries up to that slot. Create the children of those splits now.
+                // **Rule (every path).** A member that gets past a split must create its member of the split's child,
+                // even if it skips the split's entry. Here the log is about to begin after `base`, so this member never
+                // applies the split entries up to that slot. Create the children of those splits now.
                 if let Some(lineage) = self.passing.take() {
                     store.pass_splits(ordinal, lineage, base);
                 }

@@ -11,32 +11,32 @@
 //! Replication is a state machine, like the shard that owns it: it makes no system calls, and takes time and randomness
 //! as arguments.
 //!
-//! [`Replication`] only connects the parts in the table below. This module connects them for the steps of a turn, and
-//! the modules `dispatch`, `requests` and `control` do so for all other calls. Each part owns its state, takes what
-//! else it needs as arguments, and does not see `Replication`.
+//! [`Replication`] only connects the parts in the table below. This module has the methods that run in each turn. The
+//! modules `dispatch`, `requests` and `control` have all other methods of `Replication`. Each part owns its state,
+//! takes what else it needs as arguments, and does not see `Replication`.
 //!
 //! | part | job | modules |
 //! |---|---|---|
-//! | `Members` | steps the Paxos replicas | `member`, `outbox`, `arrivals`, `elections`, `round_trips`, `trim` |
-//! | | slow, stalled and unreachable shards | `conditions`, `flow`, `followers`, `full_disks`, `reachability` |
-//! | | membership changes and splits | `membership`, `splitting`, `halves` |
-//! | `Mesh` | the topology, and which shards have links | `mesh`, `partners`, `roster`, `compat` |
-//! | `StateTransfers` | rebuilds and snapshots | [`state_transfer`], `repair` |
-//! | `Comparisons` | finds diverged replicas | `compare` |
-//! | `WalCheck`, `Shutdown` | safe restarts | `wal_check`, `shutdown` |
-//! | `Handoffs` | moves between a node's shards | `within_node` |
-//! | `BrokenLinks`, `Risks`, `QuorumLoss` | unreachable and lost members | `broken_links`, `risks`, `quorum_loss`, `forced` |
+//! | `Members` | runs the Paxos replicas | `member`, `outbox`, `arrivals`, `elections`, `round_trips`, `trim` |
+//! | | handles slow, full or unreachable shards | `conditions`, `flow`, `followers`, `full_disks`, `reachability` |
+//! | | changes a group's members, and splits groups | `membership`, `splitting`, `halves` |
+//! | `Mesh` | keeps the node list, and decides which shards have links | `mesh`, `partners`, `roster`, `compat` |
+//! | `StateTransfers` | copies data to new, outdated or corrupt replicas | [`state_transfer`], `repair` |
+//! | `Comparisons` | finds replicas whose contents differ | `compare` |
+//! | `WalCheck`, `Shutdown` | detect a rolled-back WAL; stop a node gracefully | `wal_check`, `shutdown` |
+//! | `Handoffs` | completes a replica's move between two shards of one node | `within_node` |
+//! | `BrokenLinks`, `Risks`, `QuorumLoss` | missing members | `broken_links`, `risks`, `quorum_loss`, `forced` |
 //!
 //! # The order of a turn
 //! 1. Events, such as [`Replication::received`]. Their effects on the store happen at once, because the next
-//!    message may depend on them. Outgoing messages are encoded at once and queued, because the links are busy
-//!    delivering.
+//!    message may depend on them. Outgoing messages are encoded at once and queued, because the links to
+//!    the peers are still borrowed for delivering the event.
 //! 2. [`Replication::begin_turn`]: heartbeats; timers, unless the process was just paused
 //!    ([`crate::link::PauseGuard`]); the store's reports; and a slice of the groups' work.
 //! 3. The shard serves requests, and proposes writes.
 //! 4. [`Replication::propose_all`]: each group with new entries sends them and appends them to the WAL, before
 //!    [`Store::turn`] seals the batch. So the leader's and the followers' WALs are written in parallel.
-//! 5. [`Replication::end_turn`]: the links hand out their buffers.
+//! 5. [`Replication::end_turn`]: the links pass their outgoing bytes to the event loop, which sends them.
 //!
 //! # Thousands of groups
 //! When a shard fails or returns, all groups with a member on that shard have work at once. A turn handles a bounded
@@ -144,8 +144,9 @@ pub use crate::cluster::{
     Resize, Topology, TopologyError, TopologyNode, peer_of,
 };
 
-/// The most store reports that one turn passes to the replicas. Each report takes a few microseconds, so a turn stays
-/// far shorter than the heartbeat interval, even on an oversubscribed machine.
+/// The most reports from the store (such as "this WAL record is durable") that one turn passes to the Paxos replicas.
+/// Each report takes a few microseconds. With this limit, a turn stays far shorter than the heartbeat interval, even on
+/// an oversubscribed machine.
 const TURN_STEPS_MAX: usize = 1024;
 
 /// An event for the shard.
@@ -154,9 +155,10 @@ pub enum Event {
     /// Every slot of the group up to and including the given slot is chosen and applied. The responses that wait for
     /// those slots may be sent.
     Applied(GroupOrdinal, Slot),
-    /// This member has become the group's serving leader.
+    /// The group's member on this shard has become the leader, and may now serve requests.
     Leads(GroupOrdinal),
-    /// This member has lost leadership. The outcome of its unanswered writes is unknown.
+    /// The group's member on this shard has lost leadership. The outcome of the writes that it has proposed but not
+    /// responded to is unknown.
     StepsDown(GroupOrdinal),
     /// The group with the first ordinal was split. The second ordinal is that of the new child group, or None if the
     /// child has no member on this shard.
@@ -320,7 +322,8 @@ impl Replication {
         self.comparisons.forget(group);
     }
 
-    /// Stops all Paxos members on this shard, because the shard's WAL has failed (**Rule (failed write or flush)**).
+    /// Stops all Paxos members on this shard, because the shard's WAL has failed. **Rule (failed write or flush).**
+    /// After such a failure, the shard serves nothing until it has recovered.
     pub fn fail(&mut self, store: &mut Store, now: Nanos) {
         self.members.fail(store, now);
     }
@@ -424,7 +427,7 @@ impl Replication {
         let members = if waits { self.wal_check.next_due() } else { self.members.next_due() };
         let (transfers, leaving) = (self.transfers.next_due(), self.leaving.next_due());
         fx.wake_at = earliest([fx.wake_at, Some(mesh), members, transfers, compare, flow, leaving]);
-        // A standalone node has no timers.
+        // The wake-up time is missing if no timer is set, as on a standalone node.
         let wake_at = fx.wake_at.unwrap_or(Nanos(u64::MAX));
         fx.run_again |= !self.members.events.is_empty() || (self.members.is_behind() && !waits);
         fx.run_again |= self.members.outbox.may_read();

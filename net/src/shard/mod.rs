@@ -11,10 +11,10 @@
 //! |---|---|---|
 //! | `request` | `Requests` | connections, dispatch, waiting requests, responses |
 //! | `admission` | `Metering` | capacity units, throttling, hot partitions |
-//! | `scheduler` | `Controller` | the order of waiting requests; refuses writes under overload |
+//! | `scheduler` | `Controller` | orders the waiting requests; refuses writes under overload |
 //! | `items` | `Items` | handlers for reads and writes |
 //! | `groups` | `Groups` | the store, the Paxos members and their leases; finds the partition of a key |
-//! | `control` | `Control` | tables, nodes, replica replacement, splits, routes, admin commands |
+//! | `control` | `Control` | the control plane: tables, nodes, replica replacement, splits, routes, admin commands |
 //! | `observe` | `Observer` | metrics and status |
 //! | `turn` | | the steps of one iteration of the event loop |
 //! | `commands`, `message` | | calls from the node and the simulator; messages from the node's other shards |
@@ -24,8 +24,8 @@
 //!
 //! The shard makes no system calls and never blocks, so either io_uring or the simulator can drive it through
 //! [`Machine`]. Once its buffers have grown, a shard allocates nothing for a Put or a Get. Functions on the path of
-//! those two requests are `#[inline(always)]` if they return a `Refusal` or take a `Request`. Copying these large
-//! values through memory cost several percent.
+//! those two requests are `#[inline(always)]` if they return a `Refusal` or take a `Request`. Both types are large, and
+//! without inlining, copying them through memory was measured to cost several percent.
 
 mod admission;
 mod commands;
@@ -93,7 +93,8 @@ pub struct ClusterContext {
     pub az: u16,
     /// Where each shard of the node listens for peers, by shard number.
     pub peer: Vec<SocketAddr>,
-    /// The shard's clock, for the second lease check between a read and its response.
+    /// The shard's clock. A leader checks its lease when it serves a read, and uses this clock to check the lease again
+    /// just before it sends the response.
     pub clock: Clock,
     /// Whether more nodes may join the cluster. That requires stable addresses, so it is false if the node lets the
     /// operating system choose its peer port.
@@ -102,7 +103,8 @@ pub struct ClusterContext {
     pub belongs_to: Option<[u8; 16]>,
 }
 
-/// A clock that can be read in the middle of a turn.
+/// A clock that gives a fresh reading in the middle of a turn. The rest of the shard uses the time that the event loop
+/// has passed in.
 #[derive(Clone)]
 pub struct Clock(pub Arc<dyn Fn() -> Nanos + Send + Sync>);
 
@@ -112,9 +114,9 @@ impl std::fmt::Debug for Clock {
     }
 }
 
-/// Recovered data has valid checksums, but the shard cannot decode it: another release wrote it,
-/// or this one has a bug. The shard stops without serving or changing anything. Run the release
-/// that wrote the data, or restore the data directory from a backup.
+/// An error at startup: the recovered data has valid checksums, but the shard cannot decode it. Either another release
+/// wrote the data, or the running release has a bug. The shard stops without serving or changing anything. The operator
+/// should run the release that wrote the data, or restore the data directory from a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// A group's table description is invalid, or does not list the group.
@@ -151,9 +153,9 @@ pub struct Shard {
     events: Vec<Event>,
     /// The B-tree pages whose disk reads have ended since the last turn.
     arrived: Vec<PageId>,
-    /// The deadline for a stopping shard's leader transfers.
+    /// The time until which a stopping shard tries to transfer the leadership of its groups to other members.
     hand_over_until: Option<Nanos>,
-    /// When to stop even if clients have not read their last responses.
+    /// The time at which a stopping shard stops even if clients have not read their last responses.
     stop_deadline: Option<Nanos>,
 }
 
@@ -278,7 +280,8 @@ impl Shard {
             self.requests.apply_policy(conn);
         }
         if is_peer {
-            // The shard does not know the topology yet, so it cannot accept peers.
+            // Close the peer's connection. The shard has not received the cluster's topology yet, so it has no
+            // replication state to which it could pass the connection.
             return self.requests.connections.end(conn);
         }
         self.groups.context.metrics.connections_accepted.add(1);

@@ -151,8 +151,8 @@ impl Shard {
         self.events = events;
     }
 
-    /// Resumes the requests and control-plane steps whose wait has ended. Returns when the next wait for a split times
-    /// out.
+    /// Resumes the requests and control-plane steps whose wait has ended. Returns the time at which requests next stop
+    /// waiting for the first election in a split's child group, or None if there is no such wait.
     fn resume_waiting_requests(&mut self, now: Nanos) -> Option<Nanos> {
         self.control.load_system(&mut self.groups, &self.arrived, now);
         self.resume_page_waits();
@@ -251,14 +251,15 @@ impl Shard {
                 *self.stop_deadline.insert(now + STOP_SEND_NANOS_MAX)
             }
         };
-        // End the connections in every turn, and not only once, because routers reconnect.
+        // Close the client connections in every turn of the shutdown, and not only in the first, because routers
+        // reconnect.
         self.requests.connections.end_all_with_notice();
         fx.stop = self.requests.connections.open_count() == 0 || now >= deadline;
         fx.wake_at = Some(deadline);
     }
 
     /// Sends the messages for peers. Also checks the leases a second time. If a lease may have expired since a read of
-    /// this turn, the responses that relied on a lease are withdrawn.
+    /// this turn, the responses that relied on a lease are replaced by errors before they are sent.
     fn end_replicating(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(replication) = self.groups.replication.as_deref_mut() else { return };
         if let Some(cluster) = &self.groups.context.cluster {

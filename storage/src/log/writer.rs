@@ -17,11 +17,13 @@
 //! 3. It calls [`LogWriter::done`] for each completed disk write. The actions that are queued under positions below
 //!    [`LogWriter::durable_lsn`] may then proceed.
 //!
-//! 4. If a turn was idle and [`LogWriter::needs_marker`] is true, it waits a few milliseconds, and then calls
-//!    [`LogWriter::marker`].
+//! 4. If a turn was idle and [`LogWriter::needs_marker`] is true, the store waits a few milliseconds, and then calls
+//!    [`LogWriter::marker`]. A *marker* is a batch without records, which proves that the batches before it are
+//!    durable.
 //!
-//! Memory is bounded: the pool's buffers, a few single blocks, and at most two large buffers. When none is free, an
-//! append fails with [`AppendError::Busy`] and changes nothing.
+//! The writer's memory is bounded. It has a pool of buffers for ordinary batches, a few one-block buffers for batches
+//! without records, and at most two buffers for large records. When no suitable buffer is free, an append fails with
+//! [`AppendError::Busy`] and changes nothing.
 //!
 //! **Rule (failed write or flush).** The first failed write is final. The writer then accepts and submits nothing, and
 //! its `durable_lsn` does not advance, even for batches whose writes succeed later. Recovery determines what is on the
@@ -41,7 +43,8 @@ use crate::prefetch::touch_for_write;
 
 /// The most batches with one large record each that may be queued or in flight.
 const LARGE_BUFFERS_MAX: usize = 2;
-/// The bytes after the open batch's last record that are prefetched into the CPU cache for the next record.
+/// The number of bytes after the open batch's last record that are prefetched into the CPU cache, because the next
+/// record will be written there.
 const TOUCHED_BYTES: usize = 320;
 
 /// Why a record was not appended. Nothing changed.
@@ -51,7 +54,7 @@ pub enum AppendError {
     /// checkpoint.
     #[error("the log is full: {needed_bytes} bytes needed, {free_bytes} free")]
     Full {
-        /// The space needed up to the end of the record's batch.
+        /// The WAL space needed up to the end of the batch that would hold the record.
         needed_bytes: u64,
         /// The free space that this caller may use.
         free_bytes: u64,
@@ -96,7 +99,8 @@ pub struct LogStats {
     pub records: u64,
     /// The total size of the records' payloads.
     pub payload_bytes: u64,
-    /// Batches submitted, including those without records: markers, and the batches that fill the rest of a segment.
+    /// The number of batches submitted. This includes the two kinds without records: markers, which prove that earlier
+    /// batches are durable, and batches that fill the unused rest of a WAL segment.
     pub batches: u64,
     /// The total size of all batches written. Divided by `payload_bytes`, this is the WAL's write amplification.
     pub written_bytes: u64,
@@ -106,14 +110,16 @@ pub struct LogStats {
     pub full: u64,
 }
 
-/// A segment that will not change before it is trimmed, and how to verify it.
+/// A segment (a fixed-size part of the WAL) that is completely written, with the information needed to verify it. The
+/// segment will not change before it is trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealedSegment {
     /// The segment's number: `lsn / segment_bytes`.
     pub number: u64,
-    /// Where the segment's checksum chain starts.
+    /// The start of the segment's first batch. Each batch carries the checksum of the batch before it, and a verifier
+    /// follows that chain from this point.
     pub start: LogPoint,
-    /// Where the segment's checksum chain must end.
+    /// The position and checksum at which the segment's chain of batches must end, if the segment is intact.
     pub end: LogPoint,
 }
 
@@ -144,7 +150,8 @@ struct Pending {
     used: usize,
     /// The offset in `buf` of the last record, if that record has no checksum yet. Otherwise it equals `used`.
     unsummed: usize,
-    /// Bytes of `buf` that may be used: the segment may end before the buffer.
+    /// The number of bytes of `buf` that the batch may use. This is less than the buffer's size if the WAL segment ends
+    /// first, because a batch never spans two segments.
     room: usize,
 }
 
@@ -152,7 +159,8 @@ struct Pending {
 struct InFlight {
     op: OpId,
     lsn: Lsn,
-    /// The end of this batch, with its checksum. This becomes the WAL's durable point once the batch is durable.
+    /// The WAL position after this batch, together with the batch's checksum. This value becomes the end of the WAL's
+    /// durable part once this batch and all earlier batches are durable.
     after: LogPoint,
     pool: Pool,
     finished: bool,
@@ -271,7 +279,8 @@ impl LogWriter {
         self.append_below(self.limit(), record, parts)
     }
 
-    /// Like [`LogWriter::append_reserved`], but the last `kept_bytes` of the reserve stay free.
+    /// Like [`LogWriter::append_reserved`], which may use the WAL space that is reserved from clients' records, but
+    /// leaves the last `kept_bytes` of that reserve free.
     pub fn append_keeping(
         &mut self,
         kept_bytes: u64,
@@ -566,9 +575,9 @@ impl LogWriter {
         self.open.is_none() && self.ready.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Sets the *reach*, a write limit: nothing is written at or after this position until a later one is set. The
-    /// caller first persists it where recovery reads it ([`crate::marks`]). Without a reach, recovery searches the
-    /// whole WAL.
+    /// Sets the *reach*, a write limit: nothing is written at or after this position until a higher reach is set.
+    /// Recovery searches the WAL only up to the reach, so the caller must first persist the new value where recovery
+    /// reads it ([`crate::marks`]). Without a reach, recovery searches the whole WAL.
     pub fn set_reach(&mut self, reach: Lsn) {
         assert!(reach >= self.end_lsn(), "what is written stays within reach");
         self.reach = reach;
@@ -582,9 +591,9 @@ impl LogWriter {
         self.trim_lsn = lsn;
     }
 
-    /// The segments that are completely durable, oldest first, for the background verifier. They stay in place, trimmed
-    /// or not, until the circular WAL overwrites them: see [`LogWriter::still_holds`]. Segments from before the last
-    /// recovery's start are not listed.
+    /// The WAL segments that are completely durable, oldest first, for the background verifier. A segment stays on the
+    /// disk, even if it is trimmed, until the circular WAL overwrites it: see [`LogWriter::still_holds`]. Segments
+    /// before the position at which the last recovery began to read are not listed.
     pub fn sealed_segments(&self) -> impl Iterator<Item = SealedSegment> + '_ {
         let starts = self.segments.iter().zip(self.segments.iter().skip(1));
         starts.filter(|(_, end)| end.lsn <= self.durable.lsn).map(|(start, end)| SealedSegment {
@@ -649,8 +658,9 @@ impl LogWriter {
         self.trim_lsn
     }
 
-    /// The bytes that clients' batches may still use, for admission control. Skipping to the next segment can cost up
-    /// to one batch more than the records themselves.
+    /// The bytes of WAL space that clients' records may still use, for admission control. Records can use more space
+    /// than their own size: if a batch does not fit into the current WAL segment, the rest of that segment is skipped,
+    /// which wastes up to the size of one batch.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.client_limit().0.saturating_sub(self.end_lsn().0)
@@ -668,7 +678,8 @@ impl LogWriter {
         self.end_lsn().0 - self.submitted.lsn.0
     }
 
-    /// The incarnation that this writer stamps on its batches.
+    /// The incarnation that this writer puts into its batches' headers. The *incarnation* is the WAL's restart counter,
+    /// which crash recovery increments.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.incarnation

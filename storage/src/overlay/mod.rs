@@ -7,17 +7,20 @@
 //!     └── abandon (never chosen)               └──────────── drop_frozen: recycled ◄──────┘
 //! ```
 //!
-//! An entry's bytes are written once, into the arena, when the write is proposed. A condition on the same key can then
-//! already read them ([`InFlight`] finds them by key). When the write is chosen, [`Overlay::apply`] makes it the latest
-//! entry of its key in the active generation, without copying it. A hash table serves point reads, and an ordered index
-//! serves ranges and the merge. Overwritten values stay in their chunk until their generation has been merged, so the
-//! memory bound counts chunks, not live entries.
+//! An entry's bytes are written once, when the write is proposed. This is called *staging*, and the bytes go into the
+//! *arena*, a memory pool made of chunks. A conditional write to the same key can then already read them ([`InFlight`]
+//! finds them by key). When the write is chosen, [`Overlay::apply`] makes the entry the latest one of its key, without
+//! copying it. Applied entries belong to the *active generation*: the set of entries applied since the last checkpoint
+//! began. A hash table serves point reads. An ordered index serves range reads, and the checkpoint's merge into the
+//! trees. Overwritten values stay in their chunk until their generation has been merged, so the memory bound counts
+//! chunks, not live entries.
 //!
-//! **Two generations.** [`Overlay::freeze`] fixes the state that the next checkpoint makes durable. The frozen
-//! generation no longer changes, except that a deleted table's entries are removed from it. So the merge can walk it in
-//! slices with a [`FrozenCursor`], while the active generation takes writes. If a chunk has an entry that is still in
-//! flight at the freeze, the chunk moves to the new active generation. The frozen index may keep pointing into that
-//! chunk. This is safe because a generation is always dropped before its successor.
+//! **Two generations.** [`Overlay::freeze`] turns the active generation into the *frozen* one, which is the state that
+//! the next checkpoint makes durable, and starts a new active generation. The frozen generation no longer changes,
+//! except that a deleted table's entries are removed from it. So the merge can walk it a little at a time with a
+//! [`FrozenCursor`], while the active generation takes writes. If a chunk has an entry that is still in flight at the
+//! freeze, the chunk moves to the new active generation. The frozen index may keep pointing into that chunk. Those
+//! pointers stay valid, because a generation is always dropped before its successor.
 //!
 //! **Trims.** A generation also stores *trims*: deletions of whole key ranges ([`Overlay::trim`]). A trim hides the
 //! entries whose keys lie in its range.
@@ -27,12 +30,13 @@
 //! - A chunk with staged entries belongs to the active generation.
 //! - [`Overlay::stage`] keeps each generation's chunks and worst-case index nodes within
 //!   [`OverlayConfig::generation_bytes_max`], and everything staged can be applied. The caller of
-//!   [`Overlay::stage_unbounded`] needs a bound of its own.
+//!   [`Overlay::stage_unbounded`] must limit the memory itself.
 //! - Entries of one key are applied in slot order.
-//! - Abandoned entries alone never keep a generation full. A merge begins only if something was applied, so otherwise
-//!   [`Overlay::reclaim`] frees their chunks.
-//! - A few long-lived entries in flight, each in a different chunk, never keep it full either: [`Overlay::gather`]
-//!   copies them together.
+//! - Abandoned entries (staged entries that will never be chosen) never keep a generation full by themselves. A merge
+//!   would free their chunks, but a merge begins only if some entry was applied. If none was, [`Overlay::reclaim`]
+//!   frees the chunks.
+//! - A few entries that stay in flight for long, each in a different chunk, never keep a generation full either.
+//!   [`Overlay::gather`] copies them next to each other, so that their old chunks can be freed.
 //!
 //! The overlay has no eviction: an entry leaves only when it is merged, or when its group is deleted. Durability is the
 //! WAL's job, and pacing the merge is the checkpoint's.
@@ -76,8 +80,9 @@ const _: () = assert!(
 /// The overlay's sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverlayConfig {
-    /// The memory limit of each of the two generations. It must be large enough for a few of the largest entries.
-    /// Otherwise such entries are always rejected.
+    /// The memory limit of each of the overlay's two generations: the one that takes writes, and the one that is being
+    /// merged into the trees. The limit must be large enough for a few of the largest entries. Otherwise such entries
+    /// are always rejected.
     pub generation_bytes_max: usize,
     /// The size of the arena's chunks, at most [`CHUNK_BYTES_MAX`]. An entry that is larger than a quarter of this size
     /// gets a chunk of its own.
@@ -105,8 +110,9 @@ impl OverlayConfig {
     }
 }
 
-/// The active generation has no space for the entry, although admission control should have slowed writes earlier. The
-/// caller rejects the write with a retry delay, and starts a freeze and a merge.
+/// The error when the overlay's active generation, which takes new writes, has no space for an entry. Admission control
+/// should normally slow writes before this happens. The caller rejects the write with a retry delay, and starts a
+/// checkpoint, which freezes the generation and merges it into the trees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "overlay full: the entry needs {needed_bytes} bytes more, {active_bytes} of {generation_bytes_max} are taken"
@@ -123,9 +129,10 @@ pub struct OverlayFull {
 /// How full the generations are, as fractions of their limit, for pacing the merge and for admission control.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Fill {
-    /// The generation that takes writes.
+    /// The used fraction of the active generation, which takes writes.
     pub active: f64,
-    /// The generation being merged; 0 when there is none.
+    /// The used fraction of the frozen generation, which is being merged into the trees. The value is 0 if no
+    /// generation is frozen.
     pub frozen: f64,
 }
 
@@ -166,7 +173,8 @@ pub struct Frozen {
     pub bytes: usize,
 }
 
-/// One generation: its keys, and the chunks that are freed with it.
+/// One *generation* of the overlay: the entries that were applied between two freezes, and that one checkpoint merges
+/// into the trees. A generation has its keys' indexes, and owns the chunks of memory that are freed with it.
 struct Generation {
     /// The ordered index. For each key, it points to the first entry that this generation has applied for the key.
     index: Index,
@@ -379,9 +387,9 @@ impl Overlay {
         active.chunks.len() < before
     }
 
-    /// Copies staged entries next to each other into fresh chunks, and updates their handles. Entries that have a chunk
-    /// of their own stay. [`Overlay::reclaim`] frees the old chunks, and until then the generation may exceed its
-    /// limit.
+    /// Copies staged entries next to each other into fresh chunks, and updates their handles, so that a few entries do
+    /// not keep many chunks allocated. Entries that have a chunk of their own are not moved. [`Overlay::reclaim`] frees
+    /// the old chunks, and until then the generation may exceed its memory limit.
     pub fn gather<'s>(&mut self, staged: impl Iterator<Item = &'s mut Staged>) {
         self.arena.seal_open_chunk();
         let (mut key, mut item) = (Vec::new(), Vec::new());
@@ -405,8 +413,9 @@ impl Overlay {
         }
     }
 
-    /// The latest applied entry of a key. A delete is an entry too, and means that the tree must not be consulted. For
-    /// a trimmed key, the result is a delete with an empty key.
+    /// The latest applied entry of a key, or None if the overlay has none. A delete is an entry too: the key is then
+    /// absent, and the caller must not consult the tree. If the key lies in a deleted key range (a *trim*), the result
+    /// is a delete whose own key is empty.
     #[must_use]
     #[inline]
     pub fn get(&self, group: u32, key: &[u8], hash: KeyHash) -> Option<EntryRef<'_>> {
@@ -434,7 +443,7 @@ impl Overlay {
     }
 
     /// The latest applied entry of each key in a range of one group, including deletes, in ascending or descending key
-    /// order. Trimmed keys are omitted: see [`Overlay::trimmed`].
+    /// order. Keys that lie in a deleted key range (a *trim*) are omitted: see [`Overlay::trimmed`].
     #[must_use]
     pub fn range(
         &self,
@@ -543,7 +552,8 @@ impl Overlay {
         cursor.peek(self)
     }
 
-    /// Drops the frozen generation and recycles its chunks, once reads use the merged tree.
+    /// Drops the frozen generation, and recycles its chunks. Call this only after the generation has been merged, and
+    /// reads have switched to the merged trees.
     pub fn drop_frozen(&mut self) {
         assert!(self.frozen_present, "only a frozen generation can have been merged");
         for chunk in self.frozen.chunks.drain(..) {
@@ -557,7 +567,8 @@ impl Overlay {
         self.frozen_present = false;
     }
 
-    /// Forgets the applied entries of a group whose table was deleted. The caller must abandon its entries in flight.
+    /// Forgets the applied entries of a group whose table was deleted. The caller must itself abandon the group's
+    /// entries that are still in flight.
     pub fn drop_group(&mut self, group: u32) {
         self.drop_range(group, &[], None);
     }

@@ -1,5 +1,6 @@
-//! Direct access to one group's rows. This module stages writes in memory. For state transfer, it also scans rows, and
-//! makes writes that bypass the WAL.
+//! Direct access to one group's rows. This module *stages* writes: it copies them into memory, where they wait to be
+//! applied. For the transfer of a group's data between replicas, it also scans rows, and makes writes that bypass the
+//! WAL.
 //!
 //! Replica rebuilds use this module, and so does catch-up, which applies entries from the WAL to a replica whose data
 //! is behind its log. A write that bypasses the WAL passes the same checks for memory and disk space as a log entry. It
@@ -69,8 +70,10 @@ impl<'a> GroupItems<'a> {
         KeyHash::of(self.groups.in_overlay(self.group), key)
     }
 
-    /// The key ranges in which the group can have rows, ascending: that of its reserved rows, if it has any, and that
-    /// of its items. Each range is an inclusive first key and an exclusive end, where None means no upper bound.
+    /// The key ranges in which the group can have rows, in ascending order. The first range is for the group's
+    /// *reserved rows* (rows that are not items, such as change log records and locks), and is omitted if the group has
+    /// none. The other range is for its items. Each range is an inclusive first key and an exclusive end, where None
+    /// means no upper bound.
     pub(super) fn spans(&self) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> + use<> {
         let has_reserved = self.groups.get(self.group).has_reserved;
         self.groups.spans(self.group).into_iter().skip(usize::from(!has_reserved))
@@ -111,7 +114,8 @@ impl<'a> GroupItems<'a> {
         is_unreadable
     }
 
-    /// Copies an admitted write into memory, and reserves the contiguous disk blocks (`runs`) that its merge needs.
+    /// Copies an admitted write into memory. Also reserves `runs`, the ranges of contiguous disk blocks that a
+    /// checkpoint may need to merge the write into the tree.
     #[inline]
     fn stage(
         &mut self,
@@ -172,10 +176,10 @@ impl<'a> GroupItems<'a> {
             )
         });
         let staged = match reserved {
-            // The disk space for the lock's commit could not be reserved. A leader, whose entries have `Claim::Growth`,
-            // then rejects the lock. A follower rejects the lock only while its pages file can still grow. If the
-            // follower's disk is full, it accepts the lock without a reservation, so that it does not block the group's
-            // log.
+            // The disk space for the lock's commit could not be reserved. A leader then rejects the lock. (A leader
+            // stages locks with `Claim::Growth`, the class of entries that may not use the disk's reserve.) A follower
+            // rejects the lock only while its pages file can still grow. If the follower's disk is full, it accepts the
+            // lock without a reservation, so that it does not block the group's log.
             Err(blocks) if claim == Claim::Growth || !self.pages.is_disk_full() => {
                 Err(self.pages.lack_run(blocks.into(), claim))
             }
@@ -200,7 +204,8 @@ impl<'a> GroupItems<'a> {
         )
     }
 
-    /// Admits and stages all the rows that a change log record writes, or none of them (**Rule (atomic records)**).
+    /// Admits and stages all the rows that a change log record writes, or none of them. A record and the item that it
+    /// describes must always be applied together (**Rule (atomic records)**).
     pub(super) fn stage_record(
         &mut self,
         record: Compound<'_>,
@@ -259,8 +264,8 @@ impl<'a> GroupItems<'a> {
         Ok(())
     }
 
-    /// Applies all of a log entry's writes, or none of them. The write pacer may reject the entry, just as it may
-    /// reject a client's write.
+    /// Applies all of a log entry's writes, or none of them. The *pacer*, which slows writes down to the rate that
+    /// checkpoints can sustain, may reject the entry, just as it may reject a client's write.
     pub(super) fn apply(&mut self, slot: Slot, entry: Entry<'_>, wal: &Wal) -> Result<(), Refused> {
         self.checkpointer.admit_at_pace(self.groups.tenant(self.group), wal, self.memtable)?;
         match entry {

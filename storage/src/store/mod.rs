@@ -19,20 +19,22 @@
 //!
 //! | module | operations |
 //! |---|---|
-//! | `write` | admit, stage, log and apply entries |
+//! | `write` | admit log entries, copy them into memory, write them to the WAL, and apply them |
 //! | `read` | point reads and range reads |
-//! | `long_reads` | skip dead rows, and read far ahead |
-//! | `feed`, `change_log` | compound entries, and the rows of change logs |
-//! | `lifecycle` | create, demote and drop members |
-//! | `transfer` | snapshots and rebuilds |
+//! | `long_reads` | range reads over many rows: skip long sequences of deleted rows, and read pages far ahead |
+//! | `feed`, `change_log` | stage the log entries that hold a change log record; read a change log's stored rows |
+//! | `lifecycle` | create and drop members; turn a member with data into one that keeps only the log |
+//! | `transfer` | send and install snapshots, and rebuild replicas |
 //! | `recovery` | [`open`] a store |
-//! | this one | the turn, disk completions, shutdown |
+//! | this module | the work of each turn, disk completions, shutdown |
 //!
 //! Invariants, asserted where the state changes:
-//! * entries are applied in slot order, and only when they are chosen;
-//! * a group's tree is exactly its state at the slot that the freeze before its merge fixed;
-//! * the WAL keeps everything from the *older* valid superblock's `checkpoint_lsn` on;
-//! * after a failed WAL write or flush, the store serves and writes nothing more.
+//! - Entries are applied in slot order, and only when they are chosen.
+//! - A checkpoint begins by freezing the overlay, which fixes one slot for each group. After the merge, a group's tree
+//!   holds exactly the group's state at that slot.
+//! - Each checkpoint writes one of two alternating superblocks. The WAL keeps everything from the *older* valid
+//!   superblock's `checkpoint_lsn` on, so that recovery can start from either.
+//! - After a failed WAL write or flush, the store serves and writes nothing more.
 
 mod bulk_reads;
 pub mod catalog;
@@ -118,7 +120,8 @@ pub use write::{AcceptedEntry, MemberDescriptor};
 pub struct StoreConfig {
     /// The log's geometry and limits.
     pub log: LogConfig,
-    /// Memory of one of the overlay's two generations.
+    /// The memory limit, in bytes, of each of the overlay's two generations. One generation takes new writes, while a
+    /// checkpoint merges the other into the trees.
     pub overlay_generation_bytes: usize,
     /// Memory of the page cache.
     pub cache_bytes: usize,
@@ -126,20 +129,22 @@ pub struct StoreConfig {
     pub checkpoint_interval_nanos: u64,
     /// A checkpoint begins when the overlay's active generation has used this percentage of its memory.
     pub overlay_fill_percent: u8,
-    /// A checkpoint begins when this percentage of the WAL space for clients' writes is in use. The WAL always keeps
-    /// the writes of two checkpoints. So in the steady state, a checkpoint begins each time that half of this
-    /// percentage has been written.
+    /// A checkpoint begins when this percentage of the WAL space for clients' writes is in use. The WAL keeps every
+    /// write since the second-latest checkpoint, so the space in use spans two intervals between checkpoints. In the
+    /// steady state, a checkpoint therefore begins each time that half of this percentage has been written.
     pub log_fill_percent: u8,
-    /// Approximate duration of one merge slice on an idle shard.
+    /// The approximate duration of one slice of a checkpoint's merge on an idle shard. The merge of the overlay into
+    /// the trees runs in slices, so that the shard can serve requests between them.
     pub merge_slice_micros: u32,
-    /// The pause between two steps of a throttled checkpoint; 0 disables throttling.
+    /// The pause between two steps of a throttled checkpoint; 0 disables throttling. Checkpoints that are not urgent
+    /// are throttled, so that WAL writes do not queue behind page writes.
     pub checkpoint_rest_nanos: u64,
     /// Whether checkpoints are suppressed while memory and the WAL have space. Only benchmarks set this, as the control
     /// run for the cost of checkpoints.
     pub checkpoints_off: bool,
-    /// Whether recovery searches the WAL only up to the write limit (*reach*). The limit is stored in the marks file,
-    /// which records the WAL's progress outside the WAL. This is safe only if no older release, which writes beyond the
-    /// limit, can have opened the directory.
+    /// Whether recovery searches the WAL only up to the write limit (the *reach*), a position beyond which the store
+    /// does not write. The limit is stored in the marks file, a separate file that records the WAL's progress. Older
+    /// releases write beyond the limit. So this setting is safe only if no such release can have opened the directory.
     pub log_has_reach: bool,
     /// The idle time after which the WAL gets a *marker*: a batch without records, which proves that the earlier
     /// batches are durable. Recovery then cannot mistake corruption of the last records for a write that a crash has
@@ -205,8 +210,9 @@ pub enum StoreFailure {
     /// A WAL write or flush failed. It is never retried, because the device's contents are unknown.
     #[error(transparent)]
     Log(LogFailed),
-    /// The marks file could not be written. That file records the WAL's write limit, so the limit can no longer be
-    /// raised, and the WAL cannot continue.
+    /// The marks file, a separate file that records the WAL's progress, could not be written. The file also holds the
+    /// position beyond which the WAL must not be written. That limit can no longer be raised, so the WAL cannot
+    /// continue.
     #[error("writing the marks failed: {0}; check the device")]
     Marks(DiskError),
     /// A page or superblock write or a flush failed during a checkpoint.
@@ -219,8 +225,9 @@ pub enum StoreFailure {
         /// The WAL position of the oldest of those entries.
         lsn: Lsn,
     },
-    /// A peer has seen a later state of this WAL than it has now: the directory was restored from an older
-    /// backup, or the device lost the WAL's end. At the next start the shard's members are replaced.
+    /// A peer has seen this WAL in a later state than its present one, so the WAL has lost writes. Either the directory
+    /// was restored from an older backup, or the device lost the WAL's end. At the next start, the shard's members are
+    /// replaced.
     #[error(
         "shard {} has seen incarnation {} of this shard's WAL up to lsn {}, which the WAL now lacks: the \
          data directory was restored from an older backup, or the device lost the WAL's end; the shard's \
@@ -262,11 +269,13 @@ pub struct Store {
     pub groups: Groups,
     /// The write-ahead log.
     pub wal: Wal,
-    /// Staged entries, and the overlay.
+    /// The entries in memory: those that are staged (admitted, but not applied yet), and the applied ones in the
+    /// overlay.
     pub memtable: Memtable,
     /// The pages file, its cache and its space map.
     pub pages: PageStore,
-    /// Merges the overlay into the trees, and paces writes.
+    /// Runs checkpoints, which merge the overlay into the trees. Also slows writes down when checkpoints cannot keep
+    /// up.
     pub checkpointer: Checkpointer,
     /// Serves snapshots to other members.
     pub sender: SnapshotSender,
@@ -293,8 +302,8 @@ pub struct Store {
     pub disk: DiskQueue,
     config: StoreConfig,
     is_new: bool,
-    /// Whether this is an empty in-memory store, with which a shard runs while its drive is missing. Such a store takes
-    /// no members (**Rule (failed drive)**).
+    /// Whether this is an empty in-memory store, with which a shard runs while its drive is missing. Such a store can
+    /// make nothing durable, so it must not hold a member of any group (**Rule (failed drive)**).
     pub is_driveless: bool,
 }
 
@@ -349,7 +358,8 @@ impl Store {
         self.disk.failure()
     }
 
-    /// Whether a failed store has finished its last writes, so that it can be opened again.
+    /// Whether the store has failed and has finished its last writes, so that it can be opened again. A store that has
+    /// found its WAL to be missing writes (`StoreFailure::Forgotten`) first records that finding on disk.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         match self.disk.failure() {
@@ -442,7 +452,8 @@ impl Store {
         }
     }
 
-    /// Acts on every pending record that has become durable.
+    /// Handles the WAL records that have become durable: completes the creation or removal of a group, or reports to a
+    /// Paxos replica that its write is durable.
     fn apply_durable(&mut self) {
         while let Some(pending) = self.wal.pop_durable() {
             match pending.entry {
@@ -500,7 +511,8 @@ impl Store {
         holes.step(needed, now, work, pages, checkpointer, disk);
         let (checkpointer, context) = self.checkpoint_parts();
         if checkpointer.is_idle() && checkpointer.is_due(now, work, context) {
-            // The checkpoint must contain the effect of every record before the WAL's durable point.
+            // The checkpoint must contain the effect of every WAL record that is durable when the checkpoint begins. So
+            // handle those records first.
             self.apply_durable();
             let (checkpointer, context) = self.checkpoint_parts();
             if checkpointer.begin(now, context) {
@@ -523,7 +535,8 @@ impl Store {
     }
 }
 
-/// [`Vec::append`] for lists that are polled in every turn and are mostly empty. It then calls no `memcpy`.
+/// Like [`Vec::append`], but does nothing if `from` is empty, which saves a call to `memcpy`. This helps with lists
+/// that are polled in every turn and are usually empty.
 #[inline]
 fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     if !from.is_empty() {

@@ -17,21 +17,24 @@
 //! replica* applies an entry to its data when the entry is chosen. A *log replica* has no data: it *releases* a chosen
 //! entry from memory, and keeps it only in the WAL.
 //!
-//! **Admission.** A Put is throttled or rejected when it is staged, in [`Store::stage`]. It needs the write pacer's
-//! permission, memory, WAL space for its record, and disk space for its merge into the tree. An admitted entry is never
-//! rejected later: a record that finds no buffer or no space waits in the WAL's queue. Queued records may use the first
-//! half of the WAL's reserve, and the [compactor](super::compactor) has the second half. Paxos promises, and records
-//! that move the start of a member's log (*bases*), are never rejected.
+//! **Admission.** A Put is throttled or rejected when it is *staged* (copied into memory), in [`Store::stage`]. It
+//! needs memory, WAL space for its record, and disk space for its merge into the tree. It also needs the permission of
+//! the *pacer*, which slows writes down when checkpoints cannot keep up. An admitted entry is never rejected later: a
+//! record that finds no buffer or no space waits in the WAL's queue. A part of the WAL is a reserve that admission does
+//! not hand out. Queued records may use the first half of that reserve, and the [compactor](super::compactor) has the
+//! second half. Paxos promises, and records that move the start of a member's log (*bases*), are never rejected.
 //!
-//! **Order.** Records are appended in the order of the calls. When [`Reports::take_persisted`](crate::store::Reports::take_persisted) names a request,
-//! all earlier requests are durable too.
+//! **Order.** Records are appended in the order of the `persist_…` calls, each of which has an id. When
+//! [`Reports::take_persisted`](crate::store::Reports::take_persisted) reports an id as durable, the records of all
+//! earlier calls are durable too.
 //!
 //! Invariants, asserted where the state changes:
-//! * `trimmed <= checkpoint slot` on a storage replica, and `trimmed <= released` on a log replica;
-//! * the store applies only slots that the caller has declared chosen, in order, and only once their records
-//!   are appended. The records need not be durable here yet, but a checkpoint's superblock waits until they
-//!   are;
-//! * an entry is overwritten only under a higher ballot, and never after it was applied.
+//! - A storage replica trims its log only up to the slot of its checkpoint. A log replica trims only up to the last
+//!   slot that it has released from memory.
+//! - The store applies only slots that the caller has declared chosen, in order, and only once their records are
+//!   appended to the WAL. The records need not be durable on this shard yet, but a checkpoint's superblock waits until
+//!   they are.
+//! - An entry is overwritten only under a higher ballot, and never after it was applied.
 //!
 //! [`Replica`]: forebay_core::paxos::Replica
 
@@ -58,9 +61,11 @@ pub struct MemberDescriptor<'a> {
     pub group: GroupId,
     /// A new random id, which is never reused.
     pub member: MemberId,
-    /// Storage replica or log replica.
+    /// The member's role. A storage replica keeps the group's log and its data, whereas a log replica keeps only the
+    /// recent log.
     pub role: MemberRole,
-    /// The group's first configuration, if this is one of its initial members. None for a member that joins later.
+    /// The group's first membership, if this member is one of the group's initial members. None for a member that joins
+    /// later.
     pub configuration: Option<Configuration>,
     /// The shard's description of the group. The store keeps these bytes without interpreting them.
     pub payload: &'a [u8],
@@ -71,9 +76,10 @@ pub struct MemberDescriptor<'a> {
 pub struct AcceptedEntry<'a> {
     /// The entry's kind.
     pub kind: EntryKind,
-    /// The handle of the entry's staged bytes. [`Handle::NONE`] for an entry that the replica made itself.
+    /// The handle of the entry's bytes, which the store has staged in memory. [`Handle::NONE`] for an entry that has no
+    /// such bytes because the Paxos replica made it itself: a no-op, or a change of membership.
     pub handle: Handle,
-    /// The new configuration, in an entry of [`EntryKind::Configuration`].
+    /// The group's new membership, in an entry of [`EntryKind::Configuration`]. None for other entries.
     pub configuration: Option<&'a Configuration>,
     /// The ballot under which the entry was first proposed.
     pub origin: Ballot,
@@ -113,8 +119,8 @@ impl Store {
         staged
     }
 
-    /// Whether this shard merges the group's entries into a B-tree. That is true for a storage replica, and for a
-    /// member that is being rebuilt.
+    /// Whether this shard merges the group's entries into a B-tree. That is true if the member keeps the group's data
+    /// (a storage replica), or is being rebuilt. It is false for any other member, which keeps only the log.
     pub(super) fn is_merged(&self, group: GroupOrdinal) -> bool {
         self.groups.member(group).keeps_state() || self.receiver.is_rebuilding(group)
     }
@@ -129,7 +135,8 @@ impl Store {
         self.stage_entry(group, &[], Some(split), Runs::default(), Claim::Release)
     }
 
-    /// Stages an entry, and reserves the contiguous disk blocks (`runs`) that its merge needs.
+    /// Stages an entry. Also reserves `runs`, the ranges of contiguous disk blocks that a checkpoint may need to merge
+    /// the entry into the tree.
     fn stage_entry(
         &mut self,
         group: GroupOrdinal,
@@ -167,7 +174,9 @@ impl Store {
         Ok(())
     }
 
-    /// Checks the store's state, the entry's size, the pacer and the disk space, in that order.
+    /// Checks whether the store can admit an entry of `bytes`. The checks are, in this order: the store has not failed
+    /// and is not closing; the entry is not too large; writes need not wait for a checkpoint to catch up; and the disk
+    /// has space.
     pub(super) fn admit(
         &self,
         tenant: Tenant,
@@ -212,8 +221,8 @@ impl Store {
         self.append_or_queue(group, Append::Id(id));
     }
 
-    /// Logs that the member's log now begins after the slot `base`. `at` is the group's configuration as of that slot.
-    /// The member keeps its entries after `base`.
+    /// Logs that the member's log now begins after the slot `base`. `at` is the group's membership as of that slot. The
+    /// member keeps its entries after `base`.
     pub fn persist_base(
         &mut self,
         group: GroupOrdinal,
@@ -272,8 +281,9 @@ impl Store {
     }
 
     /// Writes a WAL record which says that the slots up to `slot` are chosen, unless an earlier record says so. The
-    /// entry of `slot` must already be applied, or released by a log replica. Returns true if no record is waiting in
-    /// the WAL's queue, so that this record is certain to be appended. Returns false otherwise.
+    /// entry of `slot` must already be applied, or be released from memory if the member keeps only the log. Returns
+    /// true if the WAL's queue of waiting records is empty, which proves that the record has been appended. Returns
+    /// false if the record may still be waiting in that queue.
     pub(super) fn log_chosen(&mut self, group: GroupOrdinal, slot: Slot) -> bool {
         let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
         if slot > member.noted {
@@ -336,7 +346,7 @@ impl Store {
                 return false;
             }
             Err(AppendError::Busy { .. }) => return false,
-            // The WAL has failed, so the record will never be reported as durable.
+            // The WAL has failed. Drop the record, and treat it as handled: it will never be reported as durable.
             Err(AppendError::Failed(_)) => {}
             Err(AppendError::TooLarge { .. }) => unreachable!("checked when it was staged"),
         }
@@ -353,7 +363,8 @@ impl Store {
         self.apply_chosen(group);
     }
 
-    /// Applies the entries that are chosen and appended. A log replica releases them instead.
+    /// Applies the entries that are chosen, and whose records are appended to the WAL. A member that keeps only the log
+    /// (a log replica) has no data to apply them to, and only releases them from memory.
     pub(super) fn apply_chosen(&mut self, group: GroupOrdinal) {
         while let Some((slot, split, follows)) = self.memtable.apply_until_split(
             group,
@@ -364,9 +375,9 @@ impl Store {
         ) {
             self.apply_split(group, slot, &split, follows);
         }
-        // Log that the latest configuration entry is chosen. A member that restarted without knowing this would need a
-        // majority of the previous configuration as well as of the new one. If the previous configuration had only two
-        // voters, that majority would need both of them.
+        // Record in the WAL that the latest change of membership is chosen. A member that restarted without knowing
+        // this would need a majority of the previous membership as well as of the new one. If the previous membership
+        // had only two voters, that majority would need both of them.
         let member = self.groups.member(group);
         if let Some(active) = member.configuration_after(member.released()) {
             self.log_chosen(group, active.slot);
@@ -374,7 +385,7 @@ impl Store {
     }
 
     /// Applies a split entry. `follows` is true if the member's data reflects every entry before the split. It is false
-    /// for a log replica, and for a replica that is still catching up.
+    /// for a member that keeps only the log, and for a replica that is still catching up.
     fn apply_split(&mut self, parent: GroupOrdinal, slot: Slot, split: &Split, follows: bool) {
         if follows {
             // Cancel a pending request for the member's digest: that digest would cover both halves of the split.
@@ -386,8 +397,8 @@ impl Store {
         }
         self.receiver.reset_verification(parent, &mut self.groups);
         self.memtable.withdraw(parent, split.cut().as_bytes());
-        // **Rule (one at a time).** The group's next split must wait for a checkpoint after this one, so tell the
-        // checkpointer about the split.
+        // **Rule (one at a time).** The group must not split again until a checkpoint has given each half of this split
+        // a tree of its own. So tell the checkpointer that such a checkpoint is needed.
         self.checkpointer.note_split();
         match upper {
             Upper::Child(child) => {
@@ -395,8 +406,9 @@ impl Store {
                 return self.announce_child(parent, child);
             }
             Upper::Orphan(upper) => {
-                // No member on this shard takes the upper half, so drop its entries from the active generation. Its
-                // frozen entries stay. The checkpoint under way covers the entire partition, and may become the
+                // No member on this shard takes over the upper half of the keys, so drop that half's entries from the
+                // overlay's active generation. Keep that half's entries in the frozen generation, which a checkpoint
+                // under way is merging. That checkpoint must cover the entire partition, because it may become the
                 // snapshot for a member that needs both halves.
                 let (first, end) = self.groups.borders(upper);
                 self.memtable.overlay_mut().drop_active_range(
@@ -423,11 +435,13 @@ impl Store {
         self.append_or_queue(child, Append::Birth);
     }
 
-    /// Prepares a member whose log is about to begin after `upto` ([`Store::persist_base`]). The member never applies
-    /// the split entries up to that slot, so this function creates their children. A member without data also takes
-    /// over the key range that `lineage` has at that slot.
+    /// Prepares a member that is about to skip the log entries up to `upto`, because its log will begin after that slot
+    /// ([`Store::persist_base`]). The member never applies the split entries among them, so this function creates the
+    /// children of those splits. `lineage` describes the group's key range and its recent splits. A member without data
+    /// also takes over the key range that `lineage` has at `upto`.
     pub fn pass_splits(&mut self, group: GroupOrdinal, lineage: Lineage, upto: Slot) {
-        // The lineage may have forgotten splits, so nothing would show that an older snapshot precedes one of them.
+        // A lineage remembers only the group's latest splits. If a snapshot is older than those, the lineage cannot
+        // show whether the snapshot precedes a forgotten split. So abandon the installation of such a snapshot.
         if let Some(slot) = lineage.forgets_next() {
             self.receiver.give_up_before(group, slot, &mut self.pages);
         }
@@ -470,15 +484,16 @@ impl Store {
         Claim::REJECTABLE.into_iter().take_while(rejects).last()
     }
 
-    /// A coarse measure of the WAL space that the members' retained log entries take beyond their allowance, which is
-    /// the part of the WAL that they may always occupy. The result is 0 while they stay within the allowance. When the
-    /// result rises, the caller should look for entries to trim.
+    /// A coarse measure of the WAL space that the members' retained log entries take beyond their allowance. The
+    /// *allowance* is the part of the WAL that those entries may always occupy. The result is 0 while the entries stay
+    /// within the allowance. When the result rises, the caller should look for entries to trim.
     #[must_use]
     pub fn history_level(&self) -> u64 {
         self.compactor.history_level(&self.groups)
     }
 
-    /// Whether the WAL has space to keep trimmable entries that a follower of this group still lacks.
+    /// Whether the WAL has enough space to keep log entries of this group that could be trimmed, but that a lagging
+    /// follower still needs.
     #[must_use]
     pub fn may_keep(&self, group: GroupOrdinal) -> bool {
         self.compactor.may_keep(group, &self.groups)
@@ -494,7 +509,8 @@ impl Store {
     }
 }
 
-/// The in-memory form of an entry that was handed to the WAL.
+/// Builds the in-memory record of an entry that the member has accepted under `ballot`. `logged` says whether the entry
+/// is already appended to the WAL.
 fn held(ballot: Ballot, entry: &AcceptedEntry<'_>, logged: bool) -> Accepted {
     Accepted { ballot, origin: entry.origin, handle: entry.handle, kind: entry.kind, logged }
 }

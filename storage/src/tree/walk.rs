@@ -20,7 +20,8 @@ use crate::prefetch::touch_lines;
 pub enum Lookup<'c> {
     /// The item's bytes, borrowed from the page cache.
     Found(&'c [u8]),
-    /// The item is in an overflow extent, which [`overflow`] reads.
+    /// The item is too large for its leaf, and is stored in separate contiguous blocks, called an *extent*.
+    /// [`overflow`] reads the item from there.
     FoundOverflow(OverflowRef),
     /// No item has the key.
     Absent,
@@ -28,7 +29,8 @@ pub enum Lookup<'c> {
     Missing(PageRef),
 }
 
-/// Looks up `key`. For a large item, returns the reference to its extent.
+/// Looks up `key`. For a large item, which is stored outside its leaf, returns the reference to the blocks (the
+/// *extent*) that hold it.
 #[must_use]
 pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c> {
     let Some(root) = &tree.root else { return Lookup::Absent };
@@ -45,8 +47,9 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     }
 }
 
-/// How far `keys_near` looks on each side of a key, measured in bytes of items. The distance is short because replicas
-/// split their leaves at different keys. A row this close to the key is probably in the key's leaf on every replica.
+/// How far `keys_near` looks on each side of a key, measured in bytes of items. Its callers want keys whose leaf a
+/// write to that key rewrites anyway, on every replica. Replicas split their leaves at different keys, so only a row
+/// this close to the key is likely to be in the key's leaf on all of them.
 const NEAR_BYTES: usize = 1_500;
 /// The most keys that [`keys_near`] returns, which bounds the extra work of one write.
 const NEAR_KEYS_MAX: usize = 4;
@@ -92,7 +95,8 @@ fn cached_leaf<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Option<P
 /// The most keys in one call of [`lookup_together`].
 pub const TOGETHER_MAX: usize = 16;
 
-/// The bytes of a page that are prefetched for a search: the header, and the slots of a page of small items.
+/// The number of bytes at the start of a page that are prefetched into the CPU cache for a search. They cover the
+/// page's header and, if its items are small, its array of entry slots.
 const SEARCHED_BYTES: usize = 320;
 /// The bytes of an entry that are prefetched for a read: the digest, the key and a small item.
 const ENTRY_BYTES: usize = 192;
@@ -164,7 +168,8 @@ fn in_leaf<'c>(view: &PageView<'c>, place: Result<usize, usize>) -> Lookup<'c> {
     }
 }
 
-/// The item in an extent, if the extent is in the cache.
+/// The large item that is stored in `extent`, its own range of blocks outside the leaf. None if those blocks are not in
+/// the cache.
 #[must_use]
 pub fn overflow<'c>(cache: &'c PageCache, extent: &OverflowRef) -> Option<&'c [u8]> {
     cache.get(&extent.page).map(overflow_item)
@@ -186,9 +191,11 @@ pub enum Step<'k, 'c> {
     Entry {
         /// The entry's key, valid until the next step.
         key: &'k [u8],
-        /// The entry's item, or the reference to its extent.
+        /// The entry's item. For a large item, this is the reference to the blocks outside the leaf (the *extent*) that
+        /// hold it.
         value: Value<'c>,
-        /// The digest of key and item, if the leaf stores it. A leaf stores it for every extent.
+        /// The digest of the key and the item, if the leaf stores it. A leaf always stores the digest of a large item,
+        /// whose bytes are outside the leaf.
         digest: Option<Digest>,
     },
     /// This page is not cached. The caller reads it, perhaps with those of [`Cursor::read_ahead`], and steps again.
@@ -200,8 +207,8 @@ pub enum Step<'k, 'c> {
 /// A position in a range of keys. A cursor holds no page and no reference to the cache. [`Cursor::set`] reuses its
 /// buffers.
 ///
-/// Invariant: while `positioned`, `path` leads from the root to the leaf, and the leaf's index is
-/// the number of its entries before the cursor.
+/// Invariant: while `positioned` is true, `path` leads from the root to a leaf. The index that `path` stores with that
+/// leaf is the number of the leaf's entries before the cursor.
 #[derive(Debug)]
 pub struct Cursor {
     direction: Direction,
@@ -344,8 +351,9 @@ impl Cursor {
         }
     }
 
-    /// A view of `page`, which is at `depth` of the path. A page of level 1 gets its *patch* applied: the newer leaf
-    /// references that its parent holds for it. The error names the page, or its parent, if that is not cached.
+    /// A view of `page`, which is at `depth` of the path. A page of level 1 (a parent of leaves) may have outdated
+    /// references to its leaves. Its own parent then holds the newer references as a *patch*, which this function
+    /// applies. If the page or its parent is not cached, the error names the missing page.
     fn view<'c>(
         &self,
         cache: &'c PageCache,
@@ -424,8 +432,9 @@ impl Cursor {
         key
     }
 
-    /// Lists uncached pages to read ahead, up to `max` blocks. After `Missing`, they are the siblings that the cursor
-    /// will visit next. After an entry, they are the extents of the next entries in its leaf.
+    /// Lists uncached pages to read ahead, up to `max` blocks. If the cursor's last step returned `Missing`, the listed
+    /// pages are the siblings that the cursor will visit next. If the last step returned an entry, they are the blocks
+    /// (*extents*) that hold the large items among the next entries of the leaf.
     pub fn read_ahead(&self, cache: &PageCache, max: usize, out: &mut Vec<PageRef>) {
         let Some((page, index)) = self.path.last() else { return };
         let Ok(view) = self.view(cache, self.path.len() - 1, *page) else { return };
@@ -461,7 +470,8 @@ impl Cursor {
         }
     }
 
-    /// The extents of a leaf's remaining entries. `index` is the number of entries before the cursor.
+    /// The *extents* of the leaf's entries that the cursor has not reached yet. An extent is the range of blocks that
+    /// holds a large item outside the leaf. `index` is the number of entries before the cursor.
     fn extents_ahead(&self, leaf: &PageView<'_>, index: usize) -> impl Iterator<Item = PageRef> {
         let entries = (0..).map_while(move |distance| match self.direction {
             Direction::Forward => Some(index + distance).filter(|entry| {

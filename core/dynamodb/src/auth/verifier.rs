@@ -17,7 +17,7 @@ use crate::http::{Request, Response, split};
 use crate::sts;
 
 /// The most sessions (temporary credentials) that a verifier caches. For a session that is not cached, the verifier
-/// must unseal the session token again.
+/// must unseal the request's session token again, which verifies the token and recovers the session's secret.
 const SESSIONS_MAX: usize = 4096;
 
 /// Checks SigV4 signatures against the cluster's access keys and sessions.
@@ -29,7 +29,7 @@ pub struct Verifier {
     sessions: HashMap<String, (String, Credential)>,
 }
 
-/// The secret of an access key or of a session, and the principal that owns the secret.
+/// The secret of an access key or of a session, and the principal (the caller's identity) that owns the secret.
 pub(super) struct Credential {
     secret: Secret,
     pub(super) principal: Arc<Principal>,

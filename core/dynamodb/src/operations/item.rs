@@ -69,8 +69,8 @@ impl Operation for Get {
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let [name] = &self.table_name;
         let (reply, consumed) = reply.read_get(|| context.table_arn(name))?;
-        // The JSON buffer is allocated half again as large as the stored item. That leaves space for Base64, and for
-        // the punctuation of most items.
+        // The JSON buffer is allocated at 1.5 times the size of the stored item. That leaves space for the Base64
+        // encoding of binary values, and for the JSON punctuation of most items.
         let item_bytes = reply.item.as_ref().map_or(0, |item| item.len());
         let mut body = ObjectWriter::with_capacity(128 + item_bytes * 3 / 2);
         if let Some(item) = reply.item.as_ref() {
@@ -194,8 +194,8 @@ impl Operation for Write {
 }
 
 impl Write {
-    /// Rewords a type error for a request with the legacy `AttributeUpdates`. The leader's message names an update
-    /// expression, which such a request does not have.
+    /// Rewords the error for an operand of the wrong type, if the request uses the legacy parameter `AttributeUpdates`.
+    /// The message from the partition's leader mentions an update expression, which such a request does not have.
     fn reworded(&self, error: Error) -> Error {
         match self.is_legacy && error.cause == ErrorCause::OperandType {
             true => Error::validation("Type mismatch for attribute to update"),

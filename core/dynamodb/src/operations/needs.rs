@@ -4,8 +4,9 @@
 //!
 //! **Rule (fail closed).** A policy's condition on partition keys or attributes must cover every way in which a request
 //! can name or return a key or an attribute. A request that returns whole items accesses attributes that it does not
-//! name, and a scan accesses keys that it does not name. Such attributes or keys are reported as [`Values::Unbounded`],
-//! which makes the condition count against the request.
+//! name, and a scan accesses keys that it does not name. This module reports such attributes or keys to the policy as
+//! [`Values::Unbounded`]. A condition on an unbounded value always gets the result that is worse for the request, so
+//! the request cannot bypass the condition.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -24,18 +25,20 @@ use crate::auth::{Authority, Reason, Right};
 use crate::error::{Error, Exception};
 use crate::expression::KeyCondition;
 
-/// The [steps](Facts::spend) of all decisions on one request. A session's client writes its own policy, and must not
-/// hold up the router's thread.
+/// The most [steps](Facts::spend) that the evaluation of policies may take for one request. A step is about one
+/// comparison. A request that exceeds the limit is denied. The limit is needed because a client with temporary
+/// credentials writes its own session policy, and an expensive policy could otherwise block the router's thread.
 const STEPS_MAX: usize = 4 << 20;
 
 pub(crate) type Asked = Result<(), Box<Objection>>;
 
-/// Why a request may not run.
+/// The reason why the authorization check does not let a request run.
 #[derive(Debug)]
 pub(crate) enum Objection {
-    /// The denial, and the name of its table.
+    /// The request is denied. The fields are the error for the client, and the name of the table to which access was
+    /// denied.
     Denied(Error, String),
-    /// The decision depends on the tags of this table, which the router does not know.
+    /// A policy tests the tags of a table, and the router does not know those tags. The field is the table's name.
     UnknownTags(String),
 }
 
@@ -50,7 +53,8 @@ pub(crate) struct Asker<'a> {
     /// case. The authorization check then only decides whether the client gets the original error or an access-denied
     /// error.
     pub(crate) is_valid: bool,
-    /// The steps that the decisions have taken so far.
+    /// The work that the evaluation of policies has done for this request so far, in steps of about one comparison
+    /// each. `STEPS_MAX` limits it.
     pub(crate) steps: Cell<usize>,
     /// The id of the last table whose tags a decision has read. A restore asks about its source last.
     pub(crate) tagged_table_id: Cell<Option<u64>>,
@@ -81,8 +85,9 @@ pub(super) struct Need<'a> {
     /// The part of the resource's ARN after the table name, as (kind, name), such as `index` and the index's name. None
     /// if the resource is the table itself.
     pub(super) part: Option<(&'static str, &'a str)>,
-    /// The access key right that permits the action without a policy, and the table on which the key must have that
-    /// right. None if the action is permitted to every access key that has any right.
+    /// The right (such as read or write) that permits the action without any policy, and the table on which the
+    /// caller's access key must have that right. None if the action is permitted to every access key that has any
+    /// right.
     pub(super) right: Option<(Right, &'a str)>,
     pub(super) keys: Keys<'a>,
     /// The top-level attributes that the request names or returns.
@@ -258,7 +263,9 @@ impl Asking<'_> {
                 asker.tagged_table_id.set(Some(tags.table_id));
                 tags.get(key)
             }
-            // A table's history, backups and exports outlast it, but its tags are lost.
+            // The table does not exist, but the request may still reach its data: the history, backups and exports of a
+            // deleted table remain. The deleted table's tags are lost, so the tag's value is `Unbounded`. A condition
+            // on the tag then gets the result that is worse for the request.
             Some(None) if record.is_none() && (need.returns_all || need.part.is_some()) => {
                 Values::Unbounded
             }
@@ -303,8 +310,8 @@ impl Facts for Asking<'_> {
             (Key::TagKeys, _) => Values::Many(&need.tag_keys),
             (Key::RequestTag(name), _) => {
                 // A request can have two tags whose keys differ only in case. Policies ignore the case of tag keys, so
-                // they cannot tell which tag is meant. The value is then `Unbounded`, which makes the condition count
-                // against the request.
+                // they cannot tell which tag is meant. The value is then `Unbounded`, and a condition on the tag gets
+                // the result that is worse for the request.
                 let mut tags = need.tags.iter().filter(|it| it.0.to_lowercase() == *name);
                 match (tags.next(), tags.next()) {
                     (tag, None) => tag.map(|it| &*it.1).into(),
@@ -317,7 +324,8 @@ impl Facts for Asking<'_> {
 }
 
 impl<'a> Asker<'a> {
-    /// The record of the table with the index `place` in [`Operation::table_names`]. None if the request is invalid.
+    /// The metadata of the request's table at position `place` in [`Operation::table_names`]. None if the request is
+    /// invalid.
     pub(super) fn table(&self, place: usize) -> Option<&'a TableRecord> {
         self.context.tables.get(place).filter(|_| self.is_valid).map(AsRef::as_ref)
     }

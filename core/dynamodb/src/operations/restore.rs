@@ -145,8 +145,9 @@ impl Operation for Restore {
             if self.target.on_demand_max.iter().flatten().any(|units| *units > 0) {
                 table.check_extended()?;
             }
-            // The restore of a small table may be complete already, but some routers may not serve the table yet. Only
-            // DescribeTable checks that the routers do. So this response always reports CREATING.
+            // The restore of a small table may be complete already, while some routers do not serve the table yet. A
+            // client that saw the status ACTIVE could then fail at such a router. Only DescribeTable checks that the
+            // routers serve the table, so this response always reports CREATING.
             table.record.status = TableStatus::Creating;
             return Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })));
         }

@@ -1,4 +1,5 @@
-//! The admin commands that manage access keys, and the key list that servers poll before cluster version 17.
+//! The admin commands that manage access keys, and `KeyList`. Before cluster version 17, routers and MemDS servers poll
+//! for that list to keep their copy of the access keys current.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +21,8 @@ pub enum KeyCommand {
         /// The key's id.
         id: String,
     },
-    /// Sets whether routers use the invocation ids that AWS SDKs send to recognise retries of the writes signed with
-    /// this access key. Since cluster version 17.
+    /// Sets whether routers recognise retries of the writes that are signed with one access key. Routers recognise a
+    /// retry by the invocation id, which an AWS SDK repeats in every attempt of a request. Since cluster version 17.
     SetRetryIds {
         /// The key's id.
         id: String,
@@ -49,7 +50,7 @@ pub const SECRETS_DENIED: &str = "secret keys are sent only to a node's certific
 pub struct KeyList {
     /// The revision of the list of keys.
     pub revision: u64,
-    /// How long ago the system group's leader confirmed this revision.
+    /// How long ago the system group's leader last confirmed that `revision` is the current revision, in milliseconds.
     pub age_millis: u64,
     /// The access keys. None if the caller already has this revision, or if the leader cannot decrypt the keys'
     /// secrets.
@@ -85,9 +86,9 @@ impl KeyList {
         KeyList { remaining, ..KeyList::since(Some(revision), revision, keys) }
     }
 
-    /// Builds the response for a server of an older release, which does not evaluate policies. The response has only
-    /// the access keys of `list` to which no policy could deny anything. `revision` must change whenever `list`
-    /// changes.
+    /// Builds the response for a server of an older release, which does not evaluate policies. Such a server would
+    /// ignore a policy's denials, so the response has only those access keys of `list` to which no policy could deny
+    /// anything. `known` is the revision that the server already has. `revision` must change whenever `list` changes.
     pub fn undeniable(known: Option<u64>, revision: u64, list: &AccessList) -> KeyList {
         let keys = if known == Some(revision) { Vec::new() } else { list.undeniable_keys() };
         match list.lacks_secrets() {

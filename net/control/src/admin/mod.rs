@@ -53,21 +53,23 @@ pub enum AdminCommand {
     /// Makes the receiving node one of the initial nodes of a new cluster, which has the given node list. The node must
     /// not belong to a cluster yet.
     Init(Topology),
-    /// Adds a node to the cluster. Only for the system group's leader. The join is complete when a [`NodeDescription`]
-    /// lists the node.
+    /// Adds a node to the cluster. The command must be sent to the system group's leader. The join is complete when a
+    /// [`NodeDescription`] lists the node.
     Join {
         /// The new node, which belongs to no cluster yet.
         node: TopologyNode,
-        /// The node's previous id, if it has lost its data.
+        /// The id under which the node belonged to the cluster before it lost its data. None for a node that replaces
+        /// no earlier one.
         replaces: Option<[u8; 16]>,
     },
     /// Notifies a node that the cluster with this node list has added it. The node must be in the list, and in no other
     /// cluster.
     Joined(Topology),
-    /// Notifies a node that a recovery has replaced the node's cluster with the given cluster, so the node must stop.
-    /// Only nodes may send this command.
+    /// Notifies a node that a recovery has created a new cluster in place of the node's own, so the node must stop. The
+    /// field identifies the new cluster. Only nodes may send this command.
     Supersede(ClusterIdentity),
-    /// Lists the groups that have a member on the shard. The command fails if the list does not fit in one frame.
+    /// Lists the groups that have a member on the receiving shard. The command fails if the list does not fit in one
+    /// frame.
     Groups,
     /// Lists one page of the shard's groups, starting at this position. The first page is at 0.
     GroupsFrom(u32),
@@ -87,19 +89,20 @@ pub enum AdminCommand {
         /// The id of the lost node.
         node_id: [u8; 16],
     },
-    /// Drains a node. Only for the shard that leads the system group.
+    /// Drains a node, which moves all of its replicas to other nodes. Only for the shard that leads the system group.
     Drain {
         /// The id of the node to drain.
         node_id: [u8; 16],
-        /// Cancels the drain instead.
+        /// If true, the command cancels the node's drain instead of starting one.
         cancel: bool,
     },
-    /// Drains some of a node's shards. Only for the system group's leader. The sender knows that the drain is durable
-    /// once a [`NodeDescription`] shows the drain.
+    /// Drains some of a node's shards, which moves their replicas to other shards. Only for the system group's leader.
+    /// The sender knows that the request is durably stored once a [`NodeDescription`] shows the drain.
     DrainShards {
         /// The id of the node whose shards are drained.
         node_id: [u8; 16],
-        /// The number of shards that the node keeps. None cancels the drain.
+        /// The number of shards that the node keeps. The shards with this index or a higher one are drained. None
+        /// cancels the drain.
         keeps: Option<u16>,
     },
     /// Announces that a node may be down for maintenance. Only for the shard that leads the system group.
@@ -111,8 +114,10 @@ pub enum AdminCommand {
     },
     /// Lists the replicas that are moving. Only for the shard that leads the system group.
     Moves,
-    /// Tells a shard which other shards have lost their data. A shard counts as having lost its data if a node with
-    /// another identity responds at its address. The list replaces that of the previous report.
+    /// Tells a shard which other shards have lost their data. A node sends this command to its own shards while the
+    /// system group has no leader to detect the loss. A shard counts as having lost its data if a node with another
+    /// identity responds at its address. The field holds the ids of the lost shards, and replaces the list of the
+    /// previous command.
     Gone(Vec<u32>),
     /// A router's report of the shards that the router cannot connect to. The report may be sent to any shard.
     Unreachable {
@@ -151,8 +156,8 @@ pub enum AdminCommand {
     Split {
         /// The id of the partition's group.
         group: u64,
-        /// The partition's epoch as the sender knows it. The epoch rises with every split, so a repeated command does
-        /// not split the partition again.
+        /// The partition's epoch as the sender knows it. The epoch is a counter that rises with every split. A repeated
+        /// command therefore has an outdated epoch, and does not split the partition again.
         epoch: u64,
         /// The split point, which is the first key of the upper half, in hexadecimal digits. With None, the partition
         /// is split in the middle.
@@ -172,9 +177,9 @@ pub enum AdminCommand {
     Regions(Box<RegionCommand>),
     /// Lists or changes the access rights that are granted to the holders of TLS certificates.
     Rights(RightsCommand),
-    /// Reads the audit log, or reports denials to it.
+    /// Reads the audit log, or adds the requests that a router has denied to that log.
     Audit(AuditCommand),
-    /// One request of a recovery that `forebay admin recover` runs.
+    /// One step of a forced recovery, which `forebay admin recover` runs for groups that have lost their quorum.
     Recover(Box<RecoverCommand>),
     /// Changes the leaders' lease duration, or the zones preferred for leaders. Since cluster version 17.
     Leadership(LeadershipChange),
@@ -271,9 +276,11 @@ pub struct Instance {
     pub process: u64,
     /// The host names and IP addresses in the node's certificate.
     pub hosts: Vec<String>,
-    /// Whether the responding shard has detected that its data files are a copy of the original files.
+    /// Whether the responding shard has detected that its data directory is a file-level copy of another directory, and
+    /// has not served from that copy yet. The data of such a copy may be stale.
     pub is_copy: bool,
-    /// Whether the data directory belonged to a cluster when the process started, even if the node list is lost.
+    /// Whether the data directory belonged to a cluster when the process started. True even if the directory has lost
+    /// its list of the cluster's nodes.
     pub has_joined: bool,
     /// Whether the node has begun a graceful shutdown.
     pub is_stopping: bool,
@@ -293,8 +300,9 @@ pub struct NodeSeen {
     /// heartbeats.
     #[serde(default)]
     pub missed_millis: u64,
-    /// The [number](crate::condition::Cause::number) of the cause, if one of the other node's shards is stalled. A
-    /// stalled shard runs, but cannot follow its leaders, for example because its disk is full.
+    /// Why one of the observed node's shards is stalled, as the [number](crate::condition::Cause::number) of the cause.
+    /// None if no shard of that node is stalled. A stalled shard runs, but cannot keep up with the leaders of its
+    /// groups, for example because its disk is full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall: Option<u8>,
 }
@@ -308,17 +316,18 @@ pub struct GroupDescription {
     pub table: Option<String>,
     /// The member's id.
     pub member: u64,
-    /// The kind of replica: `storage` or `log`.
+    /// What the member stores: `storage` for the group's log and its data, or `log` for only the recent log.
     pub keeps: String,
     /// The member's role: `leading`, `following`, and so on. The special roles are:
     ///
     /// - `joining`: the group has not added the member yet.
     ///
-    /// - `filling`: the member is receiving the data of a storage replica.
+    /// - `filling`: the member has the group's log, and is still receiving a snapshot of the group's data.
     ///
-    /// - `removed`: the member has left, and is kept until its group is fully replicated.
+    /// - `removed`: the group has removed the member. The shard keeps the member's data until the group is fully
+    ///   replicated again.
     ///
-    /// - `stopped`: the member's log contradicts its leader's.
+    /// - `stopped`: the member no longer takes part in the group, because its log contradicts its leader's log.
     pub role: String,
     /// Whether a membership change is in progress.
     #[serde(default)]
@@ -331,7 +340,8 @@ pub struct GroupDescription {
     pub lease: bool,
     /// The shard that leads the group, as far as this member knows.
     pub leader: Option<u32>,
-    /// The shard, AZ and kind of each member in the newest chosen configuration.
+    /// The group's members, as of the newest chosen membership change. Each tuple is a member's shard, its availability
+    /// zone, and what it stores (`storage` or `log`).
     pub members: Vec<(u32, u16, String)>,
     /// The shards of the non-voting members. Only the group's leader reports them, and only in releases after 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -365,7 +375,8 @@ pub struct GroupDescription {
     /// The snapshot transfer that the member is receiving, or waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyStatus>,
-    /// The time and result of the last comparison of the replicas. Only the group's leader reports it.
+    /// The time and result of the last check that the group's replicas hold the same data. Only the group's leader
+    /// reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<ComparisonStatus>,
 }
@@ -411,14 +422,15 @@ pub struct RouteDescription {
     /// from that leader.
     #[serde(default)]
     pub bytes: Option<u64>,
-    /// The stage of an unfinished split: `proposed`, `cutting` (until the halves have trees of their own) or
-    /// `recording` (until the system group has stored the halves).
+    /// The stage of an unfinished split, or None if no split is in progress. `proposed` means that the leader has
+    /// proposed the split. `cutting` lasts until each half has a B-tree of its own. `recording` lasts until the system
+    /// group has stored both halves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
 }
 
 impl RouteDescription {
-    /// Describes a partition from its record.
+    /// Describes a partition from its routing metadata (`record`), which has its key range, members and leader.
     #[must_use]
     pub fn of(
         record: &PartitionRecord,
@@ -501,7 +513,8 @@ pub struct PartitionHeat {
     pub end: Option<String>,
     /// Whether the shard leads the partition. Followers serve only eventually consistent reads.
     pub leads: bool,
-    /// Consumed read capacity, in half units.
+    /// The consumed read capacity, in halves of a read capacity unit. An eventually consistent read can cost half a
+    /// unit.
     pub read_half_units: u64,
     /// Consumed write capacity, in units.
     pub write_units: u64,
@@ -539,13 +552,15 @@ pub struct ShardLoad {
     /// region, and has the longest lag among the partitions that the shard leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerLoad>,
-    /// The shard's lifecycle phase, as one word.
+    /// The name of the shard's current `ShardPhase`, which says whether the shard is starting, recovering, serving,
+    /// stopping or has failed.
     pub phase: String,
     /// The number of groups that the shard leads.
     pub leads: u64,
     /// The number of client connections.
     pub connections: u64,
-    /// The number of reads, writes and replies that are waiting.
+    /// The number of requests that are in progress at the shard: the sum of its waiting reads, waiting writes and
+    /// pending replies.
     pub waiting: u64,
     /// A latency histogram of the item requests since the shard started, as a count for each bucket. The first bucket
     /// ends at 1.024 µs, and each further bucket at twice the previous bound.
@@ -558,8 +573,9 @@ pub struct ShardLoad {
     /// shard 0 reports these histograms.
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
-    /// The total number of writes that the shard has refused, for each kind of
-    /// [bottleneck](forebay_core::overload::Bottleneck). Empty in responses from older releases.
+    /// The total number of writes that the shard has refused under overload, for each kind of
+    /// [bottleneck](forebay_core::overload::Bottleneck), in the order of `Bottleneck::ALL`. Empty in responses from
+    /// older releases.
     #[serde(default)]
     pub bottlenecks: Vec<u64>,
     /// The tables that had traffic at this shard during the last second, and the tables with a capacity limit. The
@@ -577,7 +593,8 @@ pub struct TableLoad {
     pub name: String,
     /// The table's capacity mode and limits.
     pub capacity: Capacity,
-    /// Consumed read capacity, in half units.
+    /// The consumed read capacity, in halves of a read capacity unit. An eventually consistent read can cost half a
+    /// unit.
     pub read_half_units: u64,
     /// Consumed write capacity, in units.
     pub write_units: u64,
@@ -612,12 +629,13 @@ pub enum AdminAnswer {
     Heat(TableHeat),
     /// The response to [`AdminCommand::Load`].
     Load(ShardLoad),
-    /// The response to [`AdminCommand::Jobs`]: JSON, as the node's services have published it.
+    /// The response to [`AdminCommand::Jobs`]: the list of jobs that the node's background services have last
+    /// published, as JSON text.
     Jobs(String),
     /// The response to [`AdminCommand::Moves`].
     Moves(MovesStatus),
-    /// The response to [`AdminCommand::Unreachable`]: those of the reported shards that other shards can still reach,
-    /// although the router cannot.
+    /// The response to [`AdminCommand::Unreachable`]: the addresses of those reported shards that the responding shard
+    /// knows to be running, although the router cannot reach them.
     Running(BTreeSet<SocketAddr>),
     /// The response to [`KeyCommand::List`].
     KeyInfos(Vec<KeyInfo>),

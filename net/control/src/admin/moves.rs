@@ -10,11 +10,12 @@ pub const MOVES_MAX: usize = 32;
 /// The status of rebalancing, drains and maintenance, as the system group's leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovesStatus {
-    /// The number of members that have moved since this shard began to lead the system group.
+    /// The number of members (replicas) that have moved to another shard since the responding shard became the system
+    /// group's leader.
     pub members_moved: u64,
     /// The total size of the data of the members that `members_moved` counts, in bytes.
     pub bytes_moved: u64,
-    /// The number of leader transfers since this shard began to lead the system group.
+    /// The number of leader transfers since the responding shard became the system group's leader.
     pub leads_moved: u64,
     /// The number of members that are moving now.
     pub moving: u64,
@@ -107,9 +108,9 @@ pub struct DrainStatus {
     pub members: u64,
     /// The total size of the data of the members that have yet to leave, in bytes.
     pub bytes: u64,
-    /// The number of groups in the cluster that have yet to get their third storage replica. A draining node that is
-    /// down or stalled loses its members before their replacements have the data. So `members` can be 0 while groups
-    /// are still being rebuilt.
+    /// The number of groups in the whole cluster that are waiting for their third replica with data. If a draining node
+    /// is down, or cannot keep up with its leaders, its members are removed before their replacements have the data. So
+    /// `members` can be 0 while groups are still being rebuilt.
     #[serde(default)]
     pub groups_rebuilding: u64,
     /// Whether no rebuild can proceed. True if `groups_rebuilding` is above 0, and each of the groups that it counts

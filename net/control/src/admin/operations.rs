@@ -20,8 +20,9 @@ pub struct Operation {
     /// The certificates that may send the command.
     pub right: Right,
     /// The first cluster version at which the command can change anything. This table does not enforce the version: the
-    /// command's handler or the system group's state machine does. The check stays there because released binaries
-    /// already return a different error for each command if the cluster version is too old.
+    /// command's handler or the system group's state machine does. Released binaries already return a different error
+    /// for each command if the cluster version is too old, and a single check based on this table would change those
+    /// errors.
     pub since: ClusterVersion,
     /// A function that returns whether a response is a possible one for this command.
     pub responds_with: fn(&AdminAnswer) -> bool,
@@ -56,7 +57,8 @@ pub enum Recorded {
     Routine,
     /// Recorded if the request writes an item of the system group, or fails.
     Change,
-    /// Always recorded, because the request changes something other than an item of the system group.
+    /// Recorded even if the request writes no item of the system group. This variant is for requests that change
+    /// something else.
     Always,
     /// Recorded like `Always`, unless a node has sent the request.
     Manual,
@@ -159,8 +161,9 @@ impl AdminCommand {
                 Arch::Adopt { .. }                   => row!(Operator, FIRST,            [Archive],  Change "AdoptFolder"),
                 Arch::Fork { .. }                    => row!(Operator, COMPLETENESS,     [Archive],  Routine "ForkArchive"),
                 Arch::Claim { .. }                   => row!(Operator, COMPLETENESS,     [Archive],  Never),
-                // An archiver's report can need an audit record, because it can shorten the retention, activate a
-                // cluster key, or show that the node's files are a copy.
+                // The periodic report of a node's archiver can change the cluster's state, and then needs an audit
+                // record. The report can shorten the archive's retention, activate a new encryption key, or show that
+                // the node runs on copied files.
                 Arch::Report(_)                      => row!(Operator, FIRST,            [Archive],  Routine "FollowNode"),
                 Arch::Flushed { .. }                 => row!(Operator, FIRST,            [Archive],  Manual "DiscardUnarchived"),
                 Arch::Remember { .. }                => row!(Operator, RANGES,           [Archive],  Manual "ForgetArchived"),

@@ -22,7 +22,8 @@ pub struct CopyStatus {
     pub bytes_received: u64,
     /// The rate at which `bytes` has grown in the last seconds.
     pub bytes_per_second: u64,
-    /// The remaining time at the rate `bytes_per_second`. None while the transfer is stalled.
+    /// The estimated remaining time, at the rate `bytes_per_second`. None while that rate is 0, or while the total size
+    /// is unknown.
     pub seconds_left: Option<u64>,
     /// Whether clients' writes wait for the transfer, because the storage device cannot handle the writes and the
     /// transfer together.
@@ -73,8 +74,9 @@ pub struct ComparisonStatus {
     pub slot: u64,
     /// The number of storage replicas that took part.
     pub members: u64,
-    /// The result as one word: `same` if the replicas are equal, `replaced` if the wrong replicas get a snapshot, or
-    /// `undecided` if the replicas differ and it is unknown which are wrong.
+    /// The result as one word. `same` means that the replicas are equal. `replaced` means that some replicas are wrong,
+    /// and that their data is replaced by a snapshot. `undecided` means that the replicas differ, and that it is
+    /// unknown which are wrong.
     pub result: String,
 }
 

@@ -34,7 +34,7 @@ pub struct Context {
     pub unix_millis_at_zero: u64,
     pub(super) writes: VecDeque<Write>,
     pub(super) orders: Vec<Order>,
-    /// The audit records that will be stored together with the queued writes.
+    /// The audit records that will be stored in the same log entries as the queued writes.
     pub audit: Auditing,
 }
 
@@ -58,14 +58,16 @@ impl Context {
         self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone())
     }
 
-    /// Queues the write of a system group's item that belongs to no table, such as the list of draining nodes.
+    /// Queues a write of the system group's item `name`. The item must belong to no table; an example is the list of
+    /// draining nodes.
     pub(super) fn store(&mut self, name: &str, item: Vec<u8>) {
         let mut key = KeyBuf::new();
         system_key(name, &mut key);
         self.write(TableId(0), None, item, key);
     }
 
-    /// Queues the deletion of the table's item that is stored under `name`.
+    /// Queues the deletion of the system group's item that stores a table under `name`, so that the name can be reused.
+    /// `then` is reported to the state machine once the deletion is chosen.
     pub(super) fn free_name(&mut self, table: TableId, name: &str, then: Chosen) {
         let mut key = KeyBuf::new();
         system_key(name, &mut key);
@@ -169,8 +171,9 @@ impl Context {
         if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
     }
 
-    /// The number of partitions that a new table needs for the `WarmThroughput` in its settings, up to the most that a
-    /// new table can have.
+    /// The number of partitions that a new table needs for its `WarmThroughput` setting, which is the traffic that the
+    /// table must be able to serve from the start. The result is capped at the most partitions that a new table can
+    /// have.
     pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
         settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
     }

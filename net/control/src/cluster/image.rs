@@ -1,5 +1,5 @@
-//! The catalog of tables and partitions as plain data structures. A recovery reads and repairs the catalog in this form
-//! while the system group is not serving.
+//! The catalog of tables and partitions as plain data structures. A recovery (`forebay admin recover`) reads and
+//! repairs the catalog in this form while the system group is not serving.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,10 @@ use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHT
 use crate::audit::Record;
 use crate::rights::Policy;
 
-/// A voter that does not exist, as (member id, shard, zone). A recovery lists it in a recovered group, so that the
-/// group has no quorum until the recovery has filled it with data and lets it serve. The values cannot collide with a
-/// real member's: real member ids are odd, and no cluster has enough nodes for this shard.
+/// A placeholder voter that does not exist, as (member id, shard, zone). `forebay admin recover` creates each new group
+/// with one real member and this placeholder. The group thus has no quorum until the recovery has filled it with data
+/// and lets it serve. The values cannot collide with a real member's: real member ids are odd, and no cluster has
+/// enough nodes for this shard to exist.
 pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
 
 /// The decoded item of a table.
@@ -32,7 +33,8 @@ pub struct TableImage {
 }
 
 impl TableImage {
-    /// Decodes a table's item or description.
+    /// Decodes a table's item from the system group, or an encoded table description. None if the bytes are malformed.
+    /// `is_retired` is always false in the result.
     #[must_use]
     pub fn from_bytes(item: &[u8]) -> Option<TableImage> {
         let (record, settings) = items::read_definition(item)?;
@@ -67,9 +69,9 @@ impl CatalogImage {
         [ACCESS_KEYS_KEY, items::ACCESS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
     }
 
-    /// The keys of the two items with a fixed key that contain secrets: the item of the access keys, and the item of
-    /// the pairings with other regions. The entries of the access list can contain secrets too, but each entry has its
-    /// own key.
+    /// The keys of the system group's items `/keys` and `/regions`, which contain secrets. The first holds access keys.
+    /// The second holds the *pairings*, which say how to connect to other regions. The items under `/access` can
+    /// contain secrets too, but are not returned, because they have no fixed keys.
     pub fn secret_keys() -> [KeyBuf; 2] {
         [ACCESS_KEYS_KEY, REGIONS_KEY].map(|name| {
             let mut key = KeyBuf::new();
@@ -78,13 +80,14 @@ impl CatalogImage {
         })
     }
 
-    /// The key of the item that stores the entry `name` of the access list, which holds the access keys, roles,
-    /// policies and issuers. The keys of all entries lie between the keys for the names "" and "~".
+    /// The key of the system group's item that stores the entry `name` of the *access list*. That list holds the access
+    /// keys, roles, policies and OIDC issuers. The keys of all entries lie between the keys for the names "" and "~".
     pub fn access_key(name: &str) -> KeyBuf {
         items::access_key(name)
     }
 
-    /// The key and the item of an audit record.
+    /// Encodes an audit record for the system group, as (key, item). None if the item would exceed the size limit of
+    /// items.
     #[must_use]
     pub fn audit_row(record: &Record) -> Option<(Vec<u8>, Vec<u8>)> {
         let key = items::audit_key(record.log(), record.sequence);

@@ -17,9 +17,10 @@
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13 |
 //! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`]. Since version 13 |
 //!
-//! Once the item `/keys` names a cluster encryption key, the access keys' secrets and the pairings' private keys are
-//! stored encrypted ([wrapped](forebay_core::keyring)) with that key. Each encrypted value is bound to its owner, which
-//! is the access key's id or the region's name.
+//! The *cluster key* is the key with which the cluster encrypts stored secrets. Once the item `/keys` names a cluster
+//! key, the access keys' secrets and the private keys in `/regions` are stored encrypted
+//! ([wrapped](forebay_core::keyring)) with that key. Each encrypted value is bound to its owner, which is the access
+//! key's id or the region's name.
 //!
 //! An item that a request has changed may also contain that request's audit record, as JSON in the attribute `audit`.
 //!
@@ -62,7 +63,8 @@ pub(super) const DRAINS_KEY: &str = "/drains";
 pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 /// Key of the access keys.
 pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
-/// Partition key of the items of the access list. Each item holds one entry, such as an access key, a role or a policy.
+/// Partition key of the items of the *access list*, which holds the DynamoDB API's access keys, roles and policies.
+/// Each item holds one entry of that list.
 pub(super) const ACCESS_KEY: &str = "/access";
 /// Key of the item with the archive's location and settings.
 pub const ARCHIVE_KEY: &str = "/archive";
@@ -70,7 +72,8 @@ pub const ARCHIVE_KEY: &str = "/archive";
 pub(super) const ARCHIVED_KEY: &str = "/archived";
 /// Key of the holds, which keep tables from being deleted during backups and exports.
 pub(super) const HOLDS_KEY: &str = "/holds";
-/// Key of the pairings with other regions.
+/// Key of the item with the *pairings*, which say how to connect to the other regions that this cluster replicates
+/// with.
 pub(super) const REGIONS_KEY: &str = "/regions";
 /// Key of the policy that restricts and revokes certificates.
 pub(super) const RIGHTS_KEY: &str = "/rights";
@@ -98,16 +101,16 @@ pub(crate) fn partition_key(record: &PartitionRecord, key: &mut KeyBuf) {
     key.set(&SEED, name.as_bytes(), &sort).expect("both are short");
 }
 
-/// The key of an audit record. Within each audit log, the newest record sorts first, because a new leader of the system
-/// group needs to read only that record.
+/// The key of an audit record. Within each audit log, the newest record sorts first. A new leader of the system group
+/// needs only the newest record, so it can skip the rest of the log while it loads the items.
 pub fn audit_key(log: Log, sequence: u64) -> KeyBuf {
     let (mut key, sort) = (KeyBuf::new(), [&[log as u8][..], &(!sequence).to_be_bytes()].concat());
     key.set(&SEED, AUDIT_KEY.as_bytes(), &sort).expect("both are short");
     key
 }
 
-/// The key of the item that stores the entry `name` of the access list, which holds the access keys, roles, policies
-/// and issuers.
+/// The key of the item that stores the entry `name` of the *access list*. That list holds the access keys, roles,
+/// policies and OIDC issuers.
 pub(super) fn access_key(name: &str) -> KeyBuf {
     let mut key = KeyBuf::new();
     let name = &name.as_bytes()[..name.len().min(forebay_core::limits::SORT_KEY_BYTES_MAX)];
@@ -180,7 +183,8 @@ pub(super) fn archived_item(archived: &Archived) -> Option<Vec<u8>> {
     Item::new().with(NAME, ARCHIVED_KEY).with(JSON, json).to_bytes().ok()
 }
 
-/// Encodes the item of the pairings with other regions. None if it would exceed the size limit of items.
+/// Encodes the item with the *pairings*, which say how to connect to other regions. None if the item would exceed the
+/// size limit of items.
 pub(super) fn pairings_item(pairings: &Pairings) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(pairings).expect("plain data serializes");
     Item::new().with(NAME, REGIONS_KEY).with(JSON, json).to_bytes().ok()
@@ -206,17 +210,17 @@ pub enum Known {
     /// The holds of unfinished backups and exports. A hold keeps a table from being deleted while the job still needs
     /// it.
     Holds(Vec<Hold>),
-    /// The pairings with other regions.
+    /// The cluster's region name, and how to connect to the other regions that it replicates with.
     Pairings(Pairings),
     /// The access rights that are granted to the holders of TLS certificates.
     Policy(Policy),
     /// A record of the audit log.
     Audit(Record),
-    /// A table, whose partitions have items of their own.
+    /// A table's name, key schema and status. The table's partitions are stored in separate items.
     Table(TableRecord),
     /// A table in the old format, whose item also contains its partitions.
     InlineTable(TableDescription),
-    /// A partition.
+    /// A partition's key range and members.
     Partition(PartitionRecord),
 }
 
@@ -328,8 +332,9 @@ pub fn read_definition(item: &[u8]) -> Option<(TableRecord, TableSettings)> {
     Some((TableRecord::from_item(item).ok()?, TableSettings::from_item(item).ok()?))
 }
 
-/// Encodes the items of a table and of its partitions, each with its key. The table keeps the capacity and settings of
-/// its `former` definition, if there is one. `has_namesake` returns whether another table has the same name.
+/// Encodes the system group's items for a table and for its partitions, as (key, item) pairs. If `former` has an
+/// earlier definition of the table, the table keeps the capacity and the settings of that definition. `has_namesake`
+/// returns whether another table has the same name.
 pub fn items_of(
     table: &TableRecord,
     partitions: impl Iterator<Item = PartitionRecord>,
@@ -344,8 +349,10 @@ pub fn items_of(
     let mut items: Vec<(KeyBuf, Vec<u8>)> = partitions.map(item).collect();
     let mut key = KeyBuf::new();
     match table.status {
-        // A deleted table is stored under its retired name, because another table may have its name by now. The
-        // exception is the hidden table of transactions, which keeps its name until its request tokens have expired.
+        // A deleted table is stored under a reserved name (`retired_name`), because another table may have its original
+        // name by now. The exception is the internal table that stores the decisions of transactions. Unless another
+        // table already has its name, that table keeps the name until the idempotency tokens of its transactions have
+        // expired.
         TableStatus::Deleting if table.name != HOME_TABLE || has_namesake() => {
             system_key(&retired_name(table.id.0), &mut key)
         }
@@ -358,8 +365,9 @@ pub fn items_of(
     items
 }
 
-/// Encodes the body of a shard's response to an order to create a table's partitions. `part` identifies, by a group id,
-/// the part of the table that the response refers to. None stands for the whole table, and gives an empty body.
+/// Encodes the body of a shard's response to an order to create a table's partitions. If the order covered only some of
+/// the partitions, `part` is the group of the first one. If the order covered the whole table, `part` is None, and the
+/// body is empty.
 pub fn part_bytes(part: Option<GroupId>) -> Vec<u8> {
     part.map_or_else(Vec::new, |group| group.0.to_le_bytes().to_vec())
 }

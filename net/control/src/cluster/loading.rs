@@ -1,8 +1,9 @@
 //! Loading: a new leader of the system group builds its catalog from the group's items.
 //!
 //! Items arrive in the order of their keys' hashes. So a table's item may come before or after the items of its
-//! partitions, but the partitions of one table come together. Each partition's group is registered as its item arrives.
-//! After the last item, the tables are joined with their partitions, a few tables in each call.
+//! partitions. The partitions of one table come together, because their items share a partition key. Each partition's
+//! group is added to the catalog and to `Placement` as its item arrives. After the last item, each call of
+//! `SystemState::join_loaded` joins a few tables with their partitions.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -183,8 +184,9 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
-        // A table in the old format keeps its partitions in its own item. It may also have separate partition items if
-        // the cluster version writes those, because its migration may have begun.
+        // A table in the old format (`is_inline`) keeps its partitions in the table's own item. If the cluster version
+        // allows separate items for partitions, the table's migration to that format may have begun. Its partitions may
+        // then have items of their own, which must be deleted too.
         let have_items = !is_inline || context.writes_partitions();
         self.queue.push_back(Remains { partitions, have_items });
     }

@@ -11,31 +11,33 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `tables` | the catalog; creation, deletion, settings, indexes and streams; the records of splits and members |
+//! | `tables` | the catalog of tables and partitions; table creation, deletion, settings, indexes, streams, splits |
 //! | `nodes` | the node list and its valid changes: addresses, drains, shard counts, maintenance |
 //! | `placement` | which members each group should have |
 //! | `balance` | where to move replicas and leaders |
-//! | `archive` | the archive's settings and claims; tables that are being restored, or wait for the archive |
-//! | `regions` | pairings with other regions, and the replicas of global tables |
-//! | `security` | access keys, the cluster key, rights, the audit log |
-//! | `items`, `loading`, `image` | the stored format, and how a new leader and a recovery read it |
-//! | `context` | what all parts share: the nodes, the version, the queued writes and orders, and their audit records |
+//! | `archive` | the backup archive's state; tables being restored; deleted tables that are not fully archived |
+//! | `regions` | how to connect to other regions, and which regions have replicas of each global table |
+//! | `security` | access keys, the key that encrypts stored secrets, the rights of certificates, the audit log |
+//! | `items`, `loading`, `image` | the stored format, and how a new leader and `forebay admin recover` read it |
+//! | `context` | shared state: the nodes, the cluster version, queued writes, orders to shards, audit records |
 //!
 //! **Terms.** A node's *place* is its index in the node list. A group's *founders* are its initial members, and to
 //! *found* a group is to create them. An *order* is an instruction from this state machine to a shard. A table is
 //! *closed* to clients while it is being restored. The glossary in `core/README.md` defines the other terms.
 //!
-//! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
-//! [`SystemState::work`] handles only a few partitions or tables per call, called a *slice*. [`SystemState::is_busy`]
-//! says whether more remain. A change of leader can interrupt such work. Items are logged in order, and chosen slots
-//! form a prefix, so a new leader finds only these kinds of interrupted work:
+//! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So that the shard's
+//! event loop is not blocked, [`SystemState::work`] handles only a few partitions or tables per call, called a *slice*.
+//! [`SystemState::is_busy`] says whether more remain. A change of leader can interrupt such work. The items are logged
+//! in order, and an item is chosen only if all earlier ones are. So a new leader finds only these kinds of interrupted
+//! work:
 //!
 //! - Partitions without a table, from an unfinished creation or a deletion. The leader removes them.
 //! - A table that is CREATING or DELETING. The leader repeats its orders to the shards.
-//! - A table whose item still contains its partitions. The leader restarts the migration.
+//! - A table in the old format, whose item still contains its partitions. The leader restarts the migration that gives
+//!   each partition an item of its own.
 //!
-//! The leading shard drives this state machine: it reads and logs the items, sends the orders, and tracks
-//! the waiting clients.
+//! The shard that leads the system group drives this state machine: it reads and logs the items, sends the orders, and
+//! tracks the waiting clients.
 
 pub mod archive;
 mod balance;
@@ -112,8 +114,8 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// A rejection that the sender should retry. Released binaries retry only if the message contains "try again" or
-    /// "does not lead".
+    /// Creates a rejection that the sender should retry. The message should contain "try again" or "does not lead",
+    /// because released binaries recognise a temporary rejection only by those words.
     pub fn temporary(message: impl Into<String>) -> Rejected {
         Rejected { message: message.into(), is_temporary: true }
     }
@@ -137,8 +139,9 @@ pub struct Write {
     /// The value that the shard passes to [`SystemState::chosen`] once the write is chosen. None if nothing has to
     /// happen then.
     pub then: Option<Chosen>,
-    /// Whether later table requests can see the write's effect. While such a write is queued, `Context::has_writes`
-    /// returns true. False for the records of partitions and their members.
+    /// Whether the responses to later table requests can reveal the write's effect. Such requests are not served while
+    /// the write is still queued, which `Context::has_writes` reports. False for the records of partitions and their
+    /// members.
     pub shows: bool,
 }
 
@@ -158,8 +161,8 @@ pub enum Chosen {
     Retired(TableId),
     /// The table's item is deleted.
     Deleted(TableId),
-    /// A partition's record is stored. The fields are the partition's group, the slot of the stored membership, and the
-    /// epoch of the stored key range.
+    /// A partition's record is stored. The fields are the partition's group, the log slot at which the group got the
+    /// stored membership, and the stored key range's epoch, which is incremented whenever the range changes.
     Members(GroupId, forebay_core::ids::Slot, u64),
     /// The item of a table in the old format is stored. That item contains the table's partitions, so the memberships
     /// of all the table's groups are now stored, as they were when the write was queued.
@@ -185,7 +188,8 @@ pub enum Order {
         /// The table's id.
         table: TableId,
     },
-    /// Close the table's partitions to clients.
+    /// Close a deleted table's partitions to clients. The partitions stay, so that the archive can read their last
+    /// writes.
     Retire {
         /// The shard that receives the order.
         to: Peer,
@@ -254,9 +258,11 @@ pub struct SystemState {
     pub drains: Drains,
     /// The nodes in announced maintenance.
     pub maintenance: Maintenance,
-    /// Access keys, the pairings with other regions, the rights of certificates, and the cluster key.
+    /// The access keys, the credentials for connecting to other regions, the rights of certificates, and the *cluster
+    /// key*, which encrypts stored secrets.
     pub credentials: Credentials,
-    /// The archive's settings, and the archivers' reports.
+    /// The archive's settings, and the reports of the nodes' *archivers*, which are the services that write to the
+    /// archive.
     pub archiving: Archiving,
     /// Deleted tables whose partitions the archive or transactions still need.
     pub lingering: Lingering,
@@ -357,7 +363,8 @@ impl SystemState {
     #[inline]
     pub fn wake_at(&self) -> Option<Nanos> {
         let unflushed = &self.lingering.unflushed;
-        // This runs in every turn, and even an empty map's iterator costs more than the test.
+        // This function runs in every turn of the event loop. Test for an empty map first, because even iterating over
+        // an empty map costs more than that test.
         let flush_at =
             (!unflushed.is_empty()).then(|| unflushed.values().map(|it| it.due_at).min());
         earliest([
@@ -370,7 +377,9 @@ impl SystemState {
         ])
     }
 
-    /// Queues the write of a table's item from `record`. An item in the old format also contains the partitions.
+    /// Queues a write of the table's item in the system group, built from `record` and the table's settings. If the
+    /// table is still in the old format, without separate items for its partitions, the item contains the partitions
+    /// too. `then` is reported to the state machine once the write is chosen.
     fn write_table(&mut self, record: &TableRecord, then: Option<Chosen>) {
         let table = self.catalog.get_mut(record.id).expect("the table is known");
         table.logged = record.status;

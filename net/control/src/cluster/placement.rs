@@ -1,5 +1,7 @@
-//! Placement: the system group's leader decides which members each group should have, and replaces lost replicas
-//! step by step.
+//! Placement: the system group's leader decides which members each group should have, and replaces lost replicas step
+//! by step. A member is a replica that takes part in its group's Paxos. A *storage replica* is a member with the
+//! group's log and its data. A *log replica* has only the recent log: it votes, but never leads. A *learner* is a
+//! member without a vote.
 //!
 //! ```text
 //!     reports of the groups' leaders ─┐                 ┌─► Create ─► a spare shard
@@ -9,11 +11,11 @@
 //!     {A B C}  C dead ─► Create d ─► Remove C ─► {A B} ─► Add d ─► {A B d} ─► Promote d ─► {A B D}
 //! ```
 //!
-//! Placement is a state machine without I/O, and it **stores no plan**. It derives each next step from the
-//! configuration that a group's leader reported last. So the system group's next leader continues where the previous
-//! one stopped. The new leader lacks only the ids of members that were created but never added to their groups. The
-//! shard that holds such a member asks whether it may drop the member ([`MemberStep::Holds`]), and does so once the
-//! group has three storage replicas.
+//! Placement is a state machine without I/O, and it **stores no plan**. It derives each next step from the membership
+//! that a group's leader reported last. So the system group's next leader continues where the previous one stopped. The
+//! new leader lacks only the ids of members that were created but never added to their groups. The shard that holds
+//! such a member asks the system group's leader whether it may drop the member ([`MemberStep::Holds`]). The leader
+//! permits that once the member's group has three storage replicas.
 //!
 //! **When a member is lost.** A member is lost if its group's leader does not reach it, and no other storage replica of
 //! the group has reached it for [`DEAD_AFTER_NANOS`] (configurable). That holds even if shards outside the group reach
@@ -24,24 +26,26 @@
 //! continues with two replicas until leadership moves to a member that reaches all others ([`successor`]). Such a
 //! leader transfer copies no data. Nor is data copied for a shard that restarts within the timeout.
 //!
-//! **The spare** is the new member that replaces a dead one. Placement first creates the spare, then removes the dead
-//! member, and only then adds the spare to the group. The removal comes before the addition because of the quorum. With
-//! C dead, {A B} needs the same two votes as {A B C}, whereas {A B C d} would need the votes of all three live members.
-//! Also, with three AZs, a spare in C's AZ could not be added while C is a member. The spare goes into the dead
-//! member's AZ if possible, and onto the shard with the fewest members. It goes into another member's AZ only if fewer
-//! than three AZs are usable (module `zones`). Module `selection` chooses the shard.
+//! **The spare** is the new member that replaces a dead one. In the diagram, C is the dead member, and `d` is the spare
+//! before it has the data. Placement first creates the spare, then removes the dead member, and only then adds the
+//! spare to the group. The removal comes before the addition because of the quorum. With C dead, {A B} needs the same
+//! two votes as {A B C}, whereas {A B C d} would need the votes of all three live members. Also, with three AZs, each
+//! voter needs an AZ of its own, so a spare in C's AZ could not be added while C is a member. The spare goes into the
+//! dead member's AZ if possible, and onto the shard with the fewest members. It goes into another member's AZ only if
+//! fewer than three AZs are usable (module `zones`). Module `selection` chooses the shard.
 //!
-//! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
-//! those moves, after all lost replicas are replaced.
+//! **Healthy members** also move, to rebalance load or to *drain* a node, which means to move all replicas off it
+//! (module `moving`). [`balance`](super::balance) chooses those moves, after all lost replicas are replaced.
 //!
 //! **Leaders** go to the zones that an operator prefers (module `leading_zones`).
 //!
 //! **Members on an absent node**, which is silent but may return, are rebuilt elsewhere only after a delay: see module
-//! `absence`. The delay also applies to members on a shard with a full or hung disk: see module `stalls`.
+//! `absence`. The delay also applies to members on a *stalled* shard, which responds but cannot follow its leaders
+//! because its disk is full or hangs: see module `stalls`.
 //!
-//! Assertions check three invariants. First, an order to a group's leader names the configuration that it was derived
-//! from. Second, a member is removed only if it is dead or stalled, or if its group has four members. Third, no group
-//! is left with only log replicas.
+//! Placement keeps three invariants. First, an order to a group's leader names the log slot of the membership from
+//! which the order was derived. Second, a voter is removed only if it is dead or stalled, or if its group has four
+//! members. Third, no group is left with only log replicas, because none of those has the data.
 
 mod absence;
 mod after_split;
@@ -72,12 +76,13 @@ use moving::Moving;
 pub use moving::UnderWay;
 
 /// How long a shard must be unreachable before its members are replaced. A shard counts as unreachable from [400
-/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat. The timeout is longer than a restart, but
-/// short enough that a group can run with two replicas meanwhile.
+/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat. The timeout is longer than a restart takes,
+/// so a restart causes no replacement. It is still short, because the shard's groups run with only two replicas
+/// meanwhile.
 pub const DEAD_AFTER_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// How long a leader must fail to reach a member before it transfers leadership to a replica that reaches that member.
-/// The time is longer than a link needs to recover by itself. A transfer copies no data, so the time need not be
-/// configurable.
+/// The time is longer than a link needs to recover by itself. The time is not configurable, because an unnecessary
+/// transfer costs little: it copies no data.
 pub const APART_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// The number of members that a group should have.
 pub const MEMBERS_WANTED: usize = 3;
@@ -87,8 +92,8 @@ const RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The interval at which an order to promote a member is repeated. A promotion may have to wait a long time for the
 /// member to receive the group's data.
 const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
-/// How long placement avoids a shard for a group's new member, after the shard has declined one because it still keeps
-/// an earlier member of that group.
+/// How long placement avoids a shard for a group's new member, after the shard has declined to create that member. A
+/// shard declines while it still keeps an earlier member of the same group.
 const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// The most groups in which members are being replaced at the same time. Each replacement takes a few round trips.
 const REPLACED_AT_ONCE: usize = 64;
@@ -116,10 +121,10 @@ struct Group {
     shard: ShardId,
     /// The group's table. None for the system group.
     table: Option<TableId>,
-    /// The shards of the group's members, according to the catalog. They are used until the group's leader sends its
-    /// first report.
+    /// The shards of the group's members, as the system group has stored them. Placement uses this list only until the
+    /// group's leader sends its first report.
     peers: Vec<Peer>,
-    /// The leader, and its latest report.
+    /// The shard that leads the group, and its latest report of the group's members. None until a leader has reported.
     report: Option<(Peer, GroupReport)>,
     spare: Option<Spare>,
     /// The shard whose member leaves the group in a planned move. That member is removed once the new, fourth member
@@ -144,7 +149,8 @@ enum Next {
     Wait,
     /// Send the order to the given shard, and repeat it after the given number of nanoseconds.
     Order(Peer, MemberStep, u64),
-    /// Promote the given log replica, which is on the given shard, to a storage replica.
+    /// Order the group's leader to copy the data to the given member, which so far has only the log. The `Peer` is that
+    /// member's shard.
     Promote(MemberId, Peer),
 }
 
@@ -155,7 +161,7 @@ pub struct Placement {
     dead_after_nanos: u64,
     nodes: Vec<Node>,
     groups: BTreeMap<GroupId, Group>,
-    /// Groups with fewer than three storage replicas. Rebalancing waits until there are none.
+    /// Groups in which fewer than three members have the data. Rebalancing waits until this set is empty.
     lacking: BTreeSet<GroupId>,
     /// Groups whose leaders have not reported yet.
     unreported: BTreeSet<GroupId>,
@@ -166,20 +172,23 @@ pub struct Placement {
     all_from: Option<GroupId>,
     /// The number of members on each shard, including members that are still being created.
     load: BTreeMap<Peer, u32>,
-    /// Pairs of different shard numbers, the lower one first. A pair is listed if some group has had members on shards
-    /// with both numbers at the same time. The liveness check considers the link between two shards only if their
-    /// numbers are equal, or form a listed pair.
+    /// Pairs of different shard numbers, the lower one first. A shard number is a shard's index within its node. A pair
+    /// is listed if some group has had members on shards with both numbers at the same time. The liveness check needs
+    /// only the links between shards that can share a group. So it skips two shards unless their numbers are equal, or
+    /// form a listed pair.
     shard_pairs: BTreeSet<(ShardId, ShardId)>,
     /// Groups that have a *spare*: a new member that is being created, and that the group has not added yet.
     with_spare: BTreeSet<GroupId>,
-    /// For each shard that is receiving the data for a new storage replica, the group of that replica.
+    /// For each shard that is receiving a group's data for a new replica, the id of that group. A shard receives the
+    /// data of one group at a time.
     filling: BTreeMap<Peer, GroupId>,
     /// The shards that respond, and whose disks do not hang. A shard with a full disk is included, because its replicas
     /// can still be moved away.
     responsive: BTreeSet<Peer>,
     dead: BTreeSet<Peer>,
-    /// The stalled shards. The value is true if the shard has been stalled for so long (`dead_after_nanos`) that its
-    /// members are to be replaced.
+    /// The *stalled* shards, which respond but cannot follow their leaders because their disks are full or hang. The
+    /// value is true if the shard has been stalled for so long (`dead_after_nanos`) that its members are to be
+    /// replaced.
     stalled: BTreeMap<Peer, bool>,
     /// The broken links between shards, as (from, to), each with the time at which it broke.
     cuts: BTreeMap<(Peer, Peer), Nanos>,
@@ -207,20 +216,21 @@ pub struct Placement {
 pub struct Seen<'a> {
     /// How long the shard has been unreachable; 0 if it is reachable.
     pub missed_nanos: u64,
-    /// The fault of the shard's disk, and for how many nanoseconds the shard has been stalled by it. None if the shard
-    /// is not stalled.
+    /// The fault of the shard's disk (full or hung), and for how many nanoseconds that fault has kept the shard from
+    /// following its leaders. None if the shard has no such fault.
     pub stall: Option<(DiskFault, u64)>,
     /// The peers that the shard reaches.
     pub reaches: &'a [Peer],
     /// The shards that share a group with this shard and that it does not reach, each with the time at which the link
-    /// broke. None if every shard exchanges heartbeats with every other. Only in that case does `reaches` list every
-    /// peer that the shard can reach.
+    /// broke. None if every shard exchanges heartbeats with every other. Broken links are then derived from `reaches`,
+    /// which only in that case lists every peer that the shard can reach.
     pub unreached: Option<&'a [(Peer, Nanos)]>,
 }
 
 /// Returns the members that could take over from the leader on shard `me`, which has long been unable to reach some
-/// members of its group. The candidates are the other storage replicas that reach all members. If one of them leads, no
-/// healthy member has to be replaced. The caller must check that shard `me` reaches the candidate that it picks.
+/// members of its group. The candidates are the other members that have the data and reach all members. With such a
+/// candidate as the leader, the members that `me` cannot reach are in contact with their leader again, and need not be
+/// replaced. The caller must check that shard `me` reaches the candidate that it picks.
 pub fn successor(
     members: &[Member],
     me: Peer,
@@ -241,7 +251,8 @@ fn add(load: &mut BTreeMap<Peer, u32>, peer: Peer, by: i32) {
     *members = members.checked_add_signed(by).expect("every member was counted");
 }
 
-/// Adds `by` to the member count of each shard that holds a member of the group. A spare is not counted.
+/// Adds `by` to the count in `load` of each shard that holds a member of the group. A new member that the group has not
+/// added yet (its *spare*) is not counted.
 fn count(load: &mut BTreeMap<Peer, u32>, group: &Group, by: i32) {
     group.holders().for_each(|peer| add(load, peer, by));
 }
@@ -381,8 +392,8 @@ impl Placement {
     }
 
     /// The groups that have, or may have, a member on the node with the index `place`. The flag is true if the group is
-    /// known to have a member or a spare there. It is false if that is uncertain, because the group's leader has not
-    /// reported yet or is changing the membership.
+    /// known to have a member on that node, including one that is still being created. The flag is false if the group
+    /// only may have one, because the group's leader has not reported yet or is changing the membership.
     pub(crate) fn held_by(&self, place: usize) -> impl Iterator<Item = (GroupId, bool)> {
         let held = move |(id, group): (&GroupId, &Group)| {
             let here = |peer: Peer| node_of(peer) == place;
@@ -397,8 +408,8 @@ impl Placement {
         self.groups.iter().filter_map(held)
     }
 
-    /// Whether the partition's voters on shards that are not dead are too few for a quorum. A shard that has been
-    /// silent for less than the timeout is not dead.
+    /// Whether the partition has too few live voters for a quorum. A voter counts as live unless its shard is dead. A
+    /// shard that has been silent for less than `dead_after_nanos` is not dead yet.
     pub(crate) fn lacks_quorum(&self, partition: &PartitionRecord) -> bool {
         let configuration = &partition.members.configuration;
         !configuration.has_quorum(|it| !self.is_dead(it.peer))
@@ -472,11 +483,11 @@ impl Placement {
         self.unchecked.insert(group);
     }
 
-    /// Whether a shard may delete its `member`, to which no leader sends entries any more. It may if the group is
-    /// deleted. It also may if the group no longer lists the member, and has three storage replicas again
-    /// (**Rule (trimming)**). `written` is the slot of the group's membership as the system group has stored it. In the
-    /// second case, that stored membership must also be up to date, because an outdated one could cause the group's
-    /// members to be created again.
+    /// Whether a shard may delete its `member`, to which no leader sends entries any more. The shard may do so if the
+    /// group is deleted. Otherwise the group must no longer list the member, and three of its members must have the
+    /// data again. **Rule (trimming).** A removed replica's files stay until then. In addition, the membership that the
+    /// system group has stored must be up to date, because an outdated one could cause the group's members to be
+    /// created again. `written` is the slot of that stored membership in the group's log.
     #[must_use]
     pub fn may_drop(&self, group: GroupId, member: MemberId, written: Slot) -> bool {
         let Some(known) = self.groups.get(&group) else { return true };
@@ -541,8 +552,9 @@ impl Placement {
                         let (leader, report) = group.report.as_ref().expect("it was decided by it");
                         let slot = report.at.slot;
                         orders.push((*leader, MemberStep::Promote { group: id, slot, member }));
-                        // A learner's promotion is part of a move, and the shard's next move waits until this move
-                        // ends. So that promotion is retried sooner.
+                        // A learner (a member without a vote) is promoted as part of a replica move, and the shard's
+                        // next move waits until this move ends. To keep that wait short, a learner's promotion is
+                        // retried sooner than other promotions.
                         let learns = report.at.configuration.is_learner(member);
                         group.retry_at =
                             now + if learns { CHECK_NANOS } else { PROMOTE_RETRY_NANOS };
@@ -580,17 +592,19 @@ impl Placement {
         };
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
         let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
-        // In a group that has three storage replicas, a learner is the target of a move. If that learner is unreachable
-        // and a voter is dead, remove the learner first. If the voter were removed first, the learner would look like
-        // an absent replica that was demoted, and the group would wait for its return.
+        // If three of the group's members have the data, a learner (a member without a vote) is the target of a replica
+        // move. If that learner is unreachable and a voter is dead, remove the learner first. If the voter were removed
+        // first, the group would be left with two voters and a silent learner. Placement would mistake that learner for
+        // an absent voter whose vote was taken away (module `absence`), and would wait for its return.
         let silent_target = learner.filter(|learner| {
             !self.lacking.contains(&id) && absence::misses(&report, |it| it.id == learner.id)
         });
         let dead = dead.map(|dead| silent_target.unwrap_or(dead));
         if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
             // After an interrupted move between two shards of one node, the learner holds the group's third copy of the
-            // data. If the learner were removed, its shard would keep that data, and would decline any new member of
-            // the group. So the learner stays until another shard can take a new member.
+            // data. If the learner were removed, its shard would keep that data until the group had three copies again.
+            // Meanwhile that shard would decline any new member of the group, so the group might have nowhere to put
+            // one. So the learner stays until another shard can take a new member.
             let voters = Vec::from_iter(configuration.voters().copied());
             if voters.len() < MEMBERS_WANTED
                 && self.balance.is_kept(lost.peer)
@@ -667,8 +681,8 @@ impl Placement {
                 return Next::Order(peer, order, RETRY_NANOS);
             }
             if dead.is_none() {
-                // As a second voter, the new member would be needed for every quorum before it has caught up. So in a
-                // group with one voter, it begins as a learner.
+                // In a group with one voter, add the new member as a learner, without a vote. As a second voter, it
+                // would be needed for every quorum, and the group would have to wait until it had caught up.
                 let order = match left.len() == 1 && self.absences.may_demote {
                     true => MemberStep::Learn { group: id, slot, member, peer, az },
                     false => MemberStep::Add { group: id, slot, member, peer, az },

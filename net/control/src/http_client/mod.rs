@@ -71,7 +71,8 @@ impl Connection {
         if !body.is_empty() {
             head += &format!("content-length: {}\r\n", body.len());
         }
-        // One write sends one packet. `write!` would send each piece separately.
+        // Send the whole request with one write, so that it is not split into several small packets. `write!` would
+        // send each piece separately.
         self.stream.write_all((head + "\r\n" + body).as_bytes())?;
         read_response(&mut self.stream, BODY_BYTES_MAX).map(|(status, body, _)| (status, body))
     }
@@ -83,8 +84,8 @@ pub fn read_response(
     body_bytes_max: usize,
 ) -> io::Result<(u16, Vec<u8>, bool)> {
     let (mut piece, mut received, mut joined) = ([0; 16 << 10], Vec::new(), Vec::new());
-    // Limit the total bytes received. `split` limits only the body, and the chunk framing around it could be
-    // arbitrarily large.
+    // Limit the total bytes received. The response parser, `split`, limits only the body's size, and the chunk framing
+    // around the body could be arbitrarily large.
     while received.len() < 2 * body_bytes_max {
         match read_some(&mut stream, &mut piece).map_err(name_timeout)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),

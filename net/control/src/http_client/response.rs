@@ -65,7 +65,8 @@ pub fn split<'a>(
     }
 }
 
-/// Copies the chunks of `body` into `joined`. Returns their length with framing, or None if they are incomplete.
+/// Copies the data of the HTTP chunks in `body` into `joined`. Returns the number of bytes of `body` that the chunks
+/// occupy, including their framing. Returns None if the chunks have not arrived completely.
 fn join_chunks(
     body: &[u8],
     joined: &mut Vec<u8>,

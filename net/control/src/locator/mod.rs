@@ -1,5 +1,7 @@
-//! Keeps a node's address in the node list current, and finds peers whose addresses have changed. This works even while
-//! the system group has no leader.
+//! Keeps a node's address current in the *node list*, the list of the cluster's nodes and their addresses, of which
+//! each node stores a copy. Also finds peers whose addresses have changed. Both work even while the system group has no
+//! leader. A node *announces* a new address by writing it into its own copy of the list, which then spreads to the
+//! peers.
 //!
 //! ```text
 //!   start ─ at its listed address? ─ yes ─► the shards dial their peers
@@ -9,9 +11,11 @@
 //!   ask the listed address and the peers ─ no twin ─► write the new address into the own list; gossip spreads it
 //! ```
 //!
-//! **Rule (announcements).** A node that is started from a disk snapshot has the original node's ids and a later
-//! incarnation. A single link handshake from that clone would make the peers reject the original. So a node that starts
-//! at another address than its listed one dials no peer, and announces nothing, until all of these conditions hold:
+//! **Rule (announcements).** A node may announce a new address only after it has checked that it is not a clone of a
+//! running node. A clone that is started from a disk snapshot has the original node's ids, but a higher incarnation
+//! (restart counter). Peers reject a handshake whose incarnation is lower than one that they have seen. A single link
+//! handshake from the clone would thus make the peers reject the original. So a node that starts at another address
+//! than its listed one dials no peer, and announces nothing, until all of these conditions hold:
 //!
 //! - No other process with the node's id, a *twin*, responds at the node's listed address.
 //! - No peer has a link to a twin.
@@ -24,8 +28,9 @@
 //! If a node is listed at a loopback address, but a peer is on another machine, the node announces its network address
 //! after the same checks.
 //!
-//! The [`Locator`] makes no system calls. Its [`Surroundings`] are supplied by a thread that runs no shard, or by the
-//! simulator.
+//! The [`Locator`] makes no system calls. It reaches the machine and the network through the trait [`Surroundings`]. In
+//! a server, the locator runs on a background thread, not on a shard's. In the simulator, the surroundings are
+//! simulated.
 
 #[cfg(test)]
 mod tests;
@@ -40,19 +45,21 @@ use forebay_core::plural::counted;
 use crate::admin::NodeDescription;
 use crate::cluster::{Topology, TopologyError, TopologyNode, peer_of};
 
-/// The most peers that one step queries. Successive steps query different peers.
+/// The most peers that one call of `Locator::step` asks for their descriptions and node lists. Successive calls ask
+/// different peers.
 const ASKED_MAX: usize = 16;
-/// The most peers that one step queries while this node runs at its listed address. The node then needs only one
-/// response, to get a newer node list.
+/// The most peers that one call of `Locator::step` asks while this node runs at the address that the node list has for
+/// it. The node then only looks for a newer node list, and one response is enough for that.
 const SOUGHT_MAX: usize = 3;
 /// The most peers whose responses a node needs before it announces a new address, however large the cluster is.
 const RESPONSES_MAX: usize = 4;
-/// How many calls of `Locator::step` a process waits after the node list has changed its node's address to one at which
-/// this process does not run. The wait gives another process with the same node id time to respond at the new address.
-/// That many steps take at least ten seconds.
+/// How many calls of `Locator::step` this process waits when the node list has changed the node's address to one at
+/// which this process does not run. Another process with the same node id may be starting at the new address, and the
+/// wait gives it time to respond. That many steps take at least ten seconds.
 const DISPLACED_STEPS: u32 = 50;
 
-/// A node's machine and network. Calls may block for a few seconds.
+/// The interface through which the `Locator` queries its node's machine and the network. Calls may block for a few
+/// seconds.
 pub trait Surroundings {
     /// Whether this machine has the IP address.
     fn is_local(&mut self, ip: IpAddr) -> bool;
@@ -62,8 +69,8 @@ pub trait Surroundings {
     fn resolve(&mut self, names: &[String]) -> Vec<SocketAddr>;
     /// Asks the nodes at these client addresses to describe themselves. Returns the responses, each with its address.
     fn describe(&mut self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, NodeDescription)>;
-    /// Whether a shard of this node has detected that its files are copies. None while a shard is still recovering, so
-    /// that the answer is unknown.
+    /// Whether a shard of this node has detected that its data files are copies of the original files. None if that is
+    /// not known yet, because a shard is still recovering.
     fn is_copy(&mut self) -> Option<bool>;
 }
 
@@ -73,7 +80,8 @@ pub struct Setup {
     /// Whether the node was started with `--accept-copy`, which lets it announce a new address even if its data
     /// directory is a copy, or too few peers respond.
     pub accepts_copy: bool,
-    /// The value of [`Locator::is_direct`] in the node's last run.
+    /// Whether peers reach the node at an address of its own machine, without NAT. This is the value of
+    /// [`Locator::is_direct`] that the node saved before its restart.
     pub is_direct: bool,
 }
 
@@ -87,8 +95,8 @@ pub enum Obstacle {
          a further node, empty its data directories, and run `forebay admin join`"
     )]
     Twin(SocketAddr),
-    /// The named peer has a link to another process with this node's id. If the node has just moved, that may be the
-    /// link to its old process, which ends in a moment.
+    /// The named peer has a link to another process with this node's id. If the node has just moved to a new address,
+    /// the link may be to the node's old process. Such a link ends in a moment.
     #[error("{0} has a link to another process with this node's id; stop one of the two processes")]
     TwinLinked(String),
     /// The node list has just changed the node's address to the given one, although this process still runs at the
@@ -120,7 +128,8 @@ pub enum Obstacle {
          join THIS-NODE --node ANOTHER-NODE`"
     )]
     UnknownAddress,
-    /// The node list rejects the new address, so the node's configuration must change.
+    /// The new address is not valid in the node list, for the given reason. The operator must change the node's
+    /// configured addresses.
     #[error(transparent)]
     Rejected(#[from] TopologyError),
 }
@@ -128,8 +137,8 @@ pub enum Obstacle {
 /// The result of one call of `Locator::step`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// A newer node list, if the step has produced one. The node must persist it and pass it to its shards before it
-    /// lets them dial their peers.
+    /// A newer node list, if the step has produced one. The node must persist the list, and pass it to its shards,
+    /// before it lets the shards dial their peers.
     pub list: Option<Topology>,
     /// Why the node has not announced its actual address, if something prevents that.
     pub obstacle: Option<Obstacle>,
@@ -140,21 +149,23 @@ pub struct Outcome {
 #[derive(Debug)]
 pub struct Locator {
     setup: Setup,
-    /// The node's entry as configured. An unspecified IP address, such as 0.0.0.0, stands for any of the machine's
-    /// addresses.
+    /// The node's entry for the node list, with the addresses at which this process was configured to listen. An
+    /// unspecified IP address, such as 0.0.0.0, stands for any of the machine's addresses.
     configured: TopologyNode,
     is_held: bool,
     /// An address that does not belong to this machine but reaches this process, as behind NAT.
     mapped: Option<SocketAddr>,
-    /// The last address at which the node list matched this process, and the number of steps that the process has
-    /// waited since the list changed to another address.
+    /// The last address that the node list had for this node while this process ran there. The number counts the calls
+    /// of `step` that this process has waited since the list changed to another address. None until the list has
+    /// matched this process's address once.
     home: Option<(SocketAddr, u32)>,
     /// The position in the rotation through the peers, so that successive steps query different peers.
     turn: usize,
 }
 
 impl Locator {
-    /// A locator for a node that starts with this list, and listens at the `configured` addresses.
+    /// Creates the locator of a node that starts with the stored node list `list`, and listens at the `configured`
+    /// addresses.
     pub fn new(
         setup: Setup,
         list: &Topology,
@@ -185,17 +196,18 @@ impl Locator {
         self.is_held && !planted::has(Bug::DialAsClone)
     }
 
-    /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this flag, because
-    /// it learns the value by comparing its listed address with the machine's addresses. That comparison says nothing
-    /// once the machine's address has changed.
+    /// Whether peers reach the node at an address of its own machine, without NAT. The node learns this by finding its
+    /// listed address among the machine's addresses. Once the machine's address has changed, the listed address is not
+    /// found there, with or without NAT. So the node persists the flag.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.setup.is_direct
     }
 
-    /// Checks the node's address, given the description of its shard 0. The caller repeats this about once a second. A
-    /// step uses the network only while the node is listed at another address, reaches no leader of the system group,
-    /// or cannot reach some peer.
+    /// Checks whether the node list has this process's actual address, and announces a new address if that is safe.
+    /// `own` is this node's description, as its shard 0 reports it. The caller repeats the step at intervals of 0.2 to
+    /// 10 seconds. A step uses the network only while the node is listed at another address, reaches no leader of the
+    /// system group, or cannot reach some peer.
     pub fn step(&mut self, own: &NodeDescription, around: &mut impl Surroundings) -> Outcome {
         let Some(known) = own.topology.as_ref().filter(|it| it.member(&own.node_id).is_some())
         else {
@@ -218,8 +230,8 @@ impl Locator {
                     && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
             });
             merge_responses(&mut list, unlinked.cloned().collect());
-            // Keep the known list unless the merged one is newer. A list that differs without being newer must have
-            // been edited, and peers reject links from a node with such a list.
+            // Keep the known node list unless the merged list is newer. A merged list that differs without being newer
+            // can only come from a list that was edited. Peers reject the links of a node that has an edited list.
             if list.age() <= known.age() {
                 list.clone_from(known);
             }
@@ -230,7 +242,8 @@ impl Locator {
     }
 
     fn listens_as_listed(&mut self, list: &Topology, around: &mut impl Surroundings) -> bool {
-        // A removed node counts as listed, so that it dials its peers, and they can notify it of its removal.
+        // A node that was removed from the cluster is treated as running at its listed address. It then dials its
+        // peers, which can notify it of its removal.
         let Some(listed) = list.member(&self.configured.node_id) else { return true };
         if self.peer_beyond_loopback(list, around).is_some() {
             return false;
@@ -278,8 +291,9 @@ impl Locator {
         let (listed, had_locations) = (list.nodes[place].clone(), list.has_locations());
         let responses = self.ask_peers(list, ASKED_MAX, around);
         if !list.nodes[place].begins_where(&listed) || !had_locations {
-            // End this step without an announcement. The next step checks the address again, with the list that now
-            // includes the peers' changes.
+            // The peers' lists have changed this node's entry, or the cluster version in the list did not allow
+            // announcements before this step. End this step without an announcement. The next step checks the address
+            // again, with the list that now includes the peers' changes.
             return Ok(());
         }
         let (twins, peers): (Vec<_>, Vec<_>) =
@@ -289,9 +303,10 @@ impl Locator {
         if twins.iter().any(|(at, _)| *at == listed.native[0]) {
             return Err(Obstacle::Twin(listed.native[0]));
         }
-        // The list now has another address for this node, so another process with the same node id may have taken over.
-        // That process does not respond while it discards its stale replicas, so give it time. If this process dialed
-        // peers or announced its own address meanwhile, the two processes would keep overwriting each other's address.
+        // The node list now has an address for this node at which this process does not run. Another process with the
+        // same node id may have taken over there. That process does not respond while it discards its stale replicas,
+        // so give it time. If this process dialed peers or announced its own address meanwhile, the two processes would
+        // keep overwriting each other's address.
         if let Some((home, steps @ ..DISPLACED_STEPS)) = &mut self.home
             && *home != listed.native[0]
             && !mine.iter().any(|(at, _)| *at == listed.native[0])
@@ -315,8 +330,8 @@ impl Locator {
         };
         let next = ip.map(|ip| self.configured.reached_at(ip));
         let stays = next.as_ref().is_some_and(|next| listed.begins_where(next));
-        // This node has dialed no peer while `is_held` was set. So a link proves that a peer has reached this process
-        // at the listed address.
+        // This node has dialed no peer while `is_held` was set. So if it has a link, a peer must have dialed the listed
+        // address and reached this process. The shards may then dial their peers too.
         let is_linked = (0..list.nodes.len()).any(|other| other != place && own.reaches(other));
         self.is_held &= !stays && !is_linked;
         if stays {
@@ -339,8 +354,8 @@ impl Locator {
         Ok(())
     }
 
-    /// The IP address at which peers reach this process, or None if that cannot be determined. `mine` has the queried
-    /// addresses at which this very process has responded.
+    /// The IP address at which peers reach this process, or None if that cannot be determined. `mine` lists the
+    /// addresses that the locator has queried, and at which this process itself has responded.
     fn own_ip(
         &mut self,
         listed: &TopologyNode,
@@ -429,8 +444,9 @@ fn merge_responses(
     responses
 }
 
-/// Whether `found` looks like the server of the node `old`, restarted with an empty data directory. A matching address
-/// alone does not show that, because the address may have passed to another server, even of another cluster.
+/// Whether the node that `found` describes looks like the server of the listed node `old`, restarted with an empty data
+/// directory. If so, the new node may replace `old` in the node list. A matching address alone does not show that it is
+/// the same server, because the address may have passed to another server, even of another cluster.
 #[must_use]
 pub fn may_replace(old: &TopologyNode, found: &NodeDescription) -> bool {
     let is_empty = found.topology.is_none() && !found.began_alone && !found.instance.has_joined;
@@ -444,7 +460,7 @@ pub fn may_replace(old: &TopologyNode, found: &NodeDescription) -> bool {
 }
 
 impl NodeDescription {
-    /// Whether the node has a working link to the node with the index `place`.
+    /// Whether the described node has a working link to the node whose index in the node list is `place`.
     #[must_use]
     pub fn reaches(&self, place: usize) -> bool {
         // A shard that has just started has not missed any heartbeat yet, even from a node that is down. So also
@@ -453,8 +469,8 @@ impl NodeDescription {
             && !self.missed.contains(&peer_of(place, ShardId(0)).0)
     }
 
-    /// The peer number of the shard that leads the system group. None if no leader is known, or if this node does not
-    /// reach that shard.
+    /// The peer number (the cluster-wide number of a shard) of the shard that leads the system group. None if no leader
+    /// is known, or if the described node does not reach that shard.
     #[must_use]
     pub fn live_system_leader(&self) -> Option<u32> {
         self.system_leader.filter(|leader| !self.missed.contains(leader))

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use forebay_core::time::Nanos;
 use forebay_storage::block::{DiskOp, ShardFile};
 
-/// The mask for the low bits of a stored start time. These bits hold the operation's [`DiskTask`], so that one atomic
-/// load reads both the time and the task.
+/// The mask for the low three bits of a disk operation's start time, as `DiskIo` stores it. These bits are replaced by
+/// the operation's [`DiskTask`], so that one atomic load reads both the time and the task.
 const TASK_MASK: u64 = 7;
 
 /// The kind of a disk operation.

@@ -143,10 +143,12 @@ impl LatencyHistogram {
     }
 }
 
-/// Several histograms added up, with the bounds of [`LatencyHistogram::export`].
+/// The sum of several latency histograms, in the coarser buckets that [`LatencyHistogram::export`] produces for
+/// `/metrics`.
 #[derive(Debug, Default)]
 pub struct LatencySum {
-    /// The buckets' upper bounds and counts. Empty until a histogram is added.
+    /// Each bucket's upper bound in seconds, with the number of values in that bucket. Empty until a histogram is
+    /// added.
     pub buckets: Vec<(f64, u64)>,
     /// The sum of all values.
     pub sum_nanos: u64,

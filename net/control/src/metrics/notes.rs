@@ -1,17 +1,18 @@
-//! Notes that a shard publishes about its peers' health, and about the groups that depend on those peers.
+//! Reports that a shard publishes for the operator HTTP server: which shards are unhealthy, which groups are at risk,
+//! and whether the shard can shut down safely.
 
 use std::sync::PoisonError;
 
 use super::ShardMetrics;
 use crate::condition::Condition;
 
-/// A report that some shard is slow, stalled (running, but unable to follow its leaders) or unreachable. It is the view
-/// of the shard that publishes the report.
+/// A report that some shard is slow, stalled (running, but unable to follow its leaders) or unreachable. The report
+/// gives the view of the shard that publishes it, which may be a different shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionNote {
-    /// The name of the shard's node.
+    /// The name of the unhealthy shard's node.
     pub node: String,
-    /// The shard's number on that node.
+    /// The unhealthy shard's number on its node.
     pub shard: u16,
     /// The shard's health.
     pub condition: Condition,
@@ -39,7 +40,7 @@ pub enum LeaveNote {
     /// No shutdown was requested, or the shard's peers have not responded yet.
     #[default]
     Unknown,
-    /// Some groups would become unavailable. The text describes them for operators.
+    /// Some groups would become unavailable without this shard. The text describes those groups for operators.
     Kept(String),
     /// The shard's groups can continue without it.
     Free,

@@ -13,9 +13,9 @@ pub struct PartitionStatus {
     pub table: u64,
     /// The table's name.
     pub table_name: String,
-    /// The first hash of the key range.
+    /// The lowest partition key hash in the partition's key range.
     pub first_hash: u64,
-    /// The last hash of the key range.
+    /// The highest partition key hash in the partition's key range.
     pub last_hash: u64,
     /// The number of items in the replica's B-tree. Items that are still only in the overlay (the memtable) are not
     /// counted.
@@ -34,11 +34,11 @@ pub struct PartitionStatus {
     /// Writes throttled because of the table's capacity.
     #[serde(default)]
     pub writes_throttled: u64,
-    /// The leader's ballot.
+    /// The Paxos ballot (proposal number) of the group's leader.
     pub ballot: u64,
-    /// Last chosen slot.
+    /// The last slot of the group's log that this replica knows to be chosen (committed).
     pub chosen_slot: u64,
-    /// Last applied slot.
+    /// The last slot of the group's log that this replica has applied.
     pub applied_slot: u64,
     /// The last slot that the last checkpoint contains.
     pub checkpoint_slot: u64,
@@ -49,7 +49,8 @@ pub struct PartitionStatus {
     /// Whether this node leads the partition.
     #[serde(default)]
     pub leads: bool,
-    /// The stage of an unfinished split, as `forebay admin routes` shows it.
+    /// The stage of the partition's unfinished split, or the reason why an oversized partition is not split yet.
+    /// `forebay admin routes` shows this text. None if no split is in progress or waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
 }

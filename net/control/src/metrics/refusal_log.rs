@@ -13,7 +13,7 @@ use crate::rejections::Log;
 pub struct Line {
     /// The number of the local shard.
     pub shard: u16,
-    /// Whether the event is routine: it happens at every restart and election, and needs no action.
+    /// Whether the rejection is routine: such rejections happen at every restart and election, and need no action.
     pub is_ordinary: bool,
     /// The line's text.
     pub words: String,

@@ -1,4 +1,5 @@
-//! Counts the responses of a shard or a router thread, by table and outcome.
+//! Counts the responses of a shard or a router thread, by table and outcome. The HTTP server for operators (the
+//! *control lane*) reads the totals.
 //!
 //! ```text
 //!   response ─► TableCounter, by table id ── now and then, try_lock ──► totals, by table name ◄── control lane
@@ -23,9 +24,9 @@ const IDS_MAX: usize = 16 * 1024;
 /// Returns the id of the table that an encoded request for items (Get, Put, Query and so on) names. Returns 0 for any
 /// other kind of request.
 ///
-/// The payload is not validated here, because the request's handler validates it later, and an overloaded server skips
-/// validation altogether. The id is read at its fixed offset in the root struct of the rkyv message, which rkyv puts at
-/// the end of the payload. A malformed request yields an arbitrary id.
+/// The payload is not validated here. The request's handler validates it later, and an overloaded server rejects the
+/// request without spending time on validation. The id is read at its fixed offset in the root struct of the rkyv
+/// message, which rkyv puts at the end of the payload. A malformed request yields an arbitrary id.
 #[inline]
 pub fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
     macro_rules! from_end {
@@ -76,9 +77,10 @@ impl TableCounter {
         self.by_id.entry(table).or_default().count(operation, outcome);
     }
 
-    /// Moves this thread's counts into `totals`. Never blocks: while a reader holds the lock on `totals`, the counts
-    /// stay here until the next call. `name_of` maps a table id to its name, and the counts of an id without a name are
-    /// dropped. `names` lists the tables that exist.
+    /// Moves this thread's counts into `totals`. Never blocks: while a reader holds the lock on `totals`, this counter
+    /// keeps its counts until the next call. `name_of` maps a table id to its name, and the counts of an id without a
+    /// name are dropped. `names` lists the tables that exist. When `totals` is full, it drops the counts of the tables
+    /// that are not in `names`.
     pub fn publish<'a>(
         &mut self,
         totals: &Mutex<TableCounts>,

@@ -20,8 +20,8 @@ const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
 pub enum Stage {
     /// Waiting for a busy shard, a transaction's lock, a split, or a client that does not read its responses.
     Queue,
-    /// Waiting until the shard has space for a write. Checkpoints and followers free that space, so their speed limits
-    /// the rate of writes.
+    /// Waiting until the shard has space for a write, in memory and in the WAL. Checkpoints and the followers' progress
+    /// free that space, so their speed limits the rate of writes.
     Pacer,
     /// Waiting for pages from the disk.
     PageRead,
@@ -49,8 +49,8 @@ pub struct Timings {
     stages: [LatencyHistogram; Stage::ALL.len()],
     /// The time from each WAL batch's submission until it is durable, for leaders' and followers' entries alike.
     pub wal: LatencyHistogram,
-    /// The latency histograms of the router that runs in the node's process. Only shard 0 has them. They are kept here
-    /// because `forebay top` can reach them only through a shard.
+    /// The latency histograms of the router that runs in the node's process. Only the `Timings` of shard 0 have them.
+    /// They are kept with a shard's metrics because the command `forebay top` can reach them only through a shard.
     pub api: OnceLock<Vec<ApiLatency>>,
 }
 

@@ -39,7 +39,9 @@ impl ZonesStatus {
         let millis = |nanos: u64| (nanos / Nanos::PER_MICRO) as f64 / 1000.0;
         let farthest = round_trips.iter().max_by_key(|(_, nanos)| **nanos);
         let usable = usable_nanos(leadership.leases_nanos().0);
-        // A lease must outlast the next heartbeat's round trip, even if that heartbeat is one interval late.
+        // The next heartbeat renews the lease, so the lease must last until that heartbeat's round trip is complete.
+        // Allow two heartbeat intervals on top of the round trip: one until the heartbeat is due, and one in case it is
+        // late.
         let spare = 2 * LivenessSettings::DEFAULT.heartbeat_nanos;
         let warning = farthest.filter(|(_, nanos)| **nanos + spare > usable).map(|(far, nanos)| {
             format!(
@@ -83,7 +85,7 @@ impl ShardMetrics {
         }
     }
 
-    /// The status that was published last.
+    /// The node's `ZonesStatus`, as last published. None if this shard has published none.
     #[must_use]
     pub fn zones(&self) -> Option<ZonesStatus> {
         self.zones.lock().unwrap_or_else(PoisonError::into_inner).clone()

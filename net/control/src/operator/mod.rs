@@ -9,15 +9,15 @@
 //! | path | response |
 //! |---|---|
 //! | `/` | the list of paths |
-//! | `/health` | 200 when every shard serves, 503 otherwise; JSON, with the requests that the node rejects ([`outages`]) |
+//! | `/health` | 200 if every shard serves, else 503; the JSON says which requests the node rejects ([`outages`]) |
 //! | `/ready` | like `/health`, but 503 until a node's replicas are rebuilt and caught up ([`Readiness`]) |
-//! | `/metrics` | OpenMetrics text |
-//! | `/status` | the node as JSON ([`status::NodeStatus`]) |
-//! | `/heat` | its tables' capacity use in the last second, as JSON ([`TableHeat`](crate::admin::TableHeat)) |
-//! | `/overview` | the cluster as one HTML page ([`Overview`]) |
+//! | `/metrics` | all metrics, as OpenMetrics text |
+//! | `/status` | the node's status, as JSON ([`status::NodeStatus`]) |
+//! | `/heat` | each table's capacity use in the last second, as JSON ([`TableHeat`](crate::admin::TableHeat)) |
+//! | `/overview`, `/quorums` | the cluster as one HTML page; its partitions without a quorum, as text ([`Overview`]) |
 //!
-//! Routers, MemDS servers and GAC servers serve the same paths ([`RoleSource`]). If one of them runs inside a node's
-//! process, its data appears on that node's pages.
+//! Routers, MemDS (routing metadata) servers and GAC (global admission control) servers serve the same paths, with the
+//! data from a [`RoleSource`]. If such a server runs inside a node's process, its data appears on that node's pages.
 //!
 //! *Invariant*: a failure of this HTTP server affects no client's request. The server shares with the shards only
 //! atomics, and lists that a shard publishes with `try_lock`. The server's connections, header bytes, connection
@@ -64,7 +64,8 @@ pub trait ControlSource: Send + Sync + 'static {
     fn tls(&self) -> Option<Arc<NodeTls>> {
         None
     }
-    /// The router, MemDS and GAC server that run in the node's process.
+    /// The servers without shards that run in the node's process: a router, a MemDS server, or a GAC (global admission
+    /// control) server.
     fn roles(&self) -> Vec<Arc<dyn RoleSource>> {
         Vec::new()
     }

@@ -40,7 +40,7 @@ pub enum Cause {
     DiskFull,
     /// A disk operation does not complete.
     DiskHangs,
-    /// A drive has failed or is missing, and its shards hold no replicas.
+    /// A drive has failed or is missing. The shards that store their data on that drive run without any replicas.
     DriveFailed,
     /// A majority of a group's members is down or unreachable.
     NoQuorum,
@@ -93,8 +93,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Whether the cause is a hung disk. The periodic logging of outages skips this cause, because a hung disk can
-    /// block the thread that does that logging. The thread that detects a hang logs it instead.
+    /// Whether the outage's cause is a hung disk. The periodic logging of outages skips this cause, because a hung disk
+    /// can block the thread that does the periodic logging. The thread that detects the hang logs the outage instead.
     #[must_use]
     pub fn is_hang(&self) -> bool {
         self.why == Cause::DiskHangs.name()

@@ -1,4 +1,5 @@
-//! The responses of the operator HTTP server, for a node and for the other server roles (router, MemDS and GAC).
+//! The responses of the operator HTTP server, for a node and for the servers without shards: a router, a MemDS server
+//! or a GAC (global admission control) server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -29,8 +30,9 @@ pub struct Labelled {
 }
 
 impl Labelled {
-    /// Returns one sample for each operation (read or write) and outcome. Counts of zero are included, because a
-    /// monitoring system can compute the rate of the first failure only if it has an earlier sample.
+    /// Converts `counts` into one sample for each operation (read or write) and outcome. Counts of zero are included. A
+    /// monitoring system computes a rate from the difference between two samples, so it would miss the first failure if
+    /// no zero came before it.
     #[must_use]
     pub fn of_requests(labels: &[(&'static str, &str)], counts: &RequestCounts) -> Vec<Labelled> {
         let mut values = Vec::new();
@@ -48,8 +50,8 @@ impl Labelled {
 /// A metric family of `/metrics`: one name, with a value for each set of labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Family {
-    /// The metric's name, without the prefix `forebay_` and without the role's name that follows that prefix. The name
-    /// ends in the metric's unit.
+    /// The metric's name without its prefixes. The full name begins with `forebay_` and the kind of server, such as
+    /// `router`. The name ends in the metric's unit.
     pub name: &'static str,
     /// The help text, one sentence.
     pub help: &'static str,
@@ -186,8 +188,8 @@ impl Pages for OfNode {
     fn heat(&self) -> Option<Response<Full<Bytes>>> {
         let mut tables: BTreeMap<String, TableHeat> = BTreeMap::new();
         for heat in self.0.metrics().iter().flat_map(|metrics| metrics.heat()) {
-            // Merge the shards' reports for each table. One shard may already know the table's capacity while another
-            // still reports it as unmetered, so a known capacity wins.
+            // Merge the shards' reports for each table. One shard may already know the table's capacity limit, while
+            // another still reports the table as `Unmetered` (without a limit). So a known limit takes precedence.
             match tables.entry(heat.table.clone()) {
                 Entry::Vacant(place) => _ = place.insert(heat),
                 Entry::Occupied(mut known) => {

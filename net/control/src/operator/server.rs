@@ -6,9 +6,10 @@
 //!             silent one is closed  lifetime: connection closed                 panic: 500, counted
 //! ```
 //!
-//! The *source* is the `ControlSource` or `RoleSource` that provides the data for a response. It is called on tokio's
-//! blocking threads, so a panic in it ends only that task. Each call holds one of a few semaphore permits. If hanging
-//! calls hold all permits, the server still responds, with 503. Nothing is retried.
+//! The *source* is the `ControlSource` or `RoleSource` that provides the data for a response. The source is called on
+//! tokio's blocking threads, so a panic in it ends only that call's task. Each call holds one of a few semaphore
+//! permits. If hanging calls hold all permits, further requests time out, and the server responds to them with 503.
+//! Nothing is retried.
 
 use std::convert::Infallible;
 use std::io;
@@ -145,7 +146,7 @@ impl ControlCounters {
 pub enum ClusterPage {
     /// The HTML of `/overview`.
     Overview,
-    /// The text of `/quorums`.
+    /// The text of `/quorums`, which lists the partitions that have no quorum.
     Quorums,
 }
 
@@ -240,7 +241,8 @@ impl ControlServer {
         &self.service.counters
     }
 
-    /// Serves `/overview` and `/quorums` from now on. Only the first call has an effect.
+    /// Installs the function that renders `/overview` and `/quorums`. Until this is called, both paths respond
+    /// with 404. Only the first call has an effect.
     pub fn show_overview(&self, overview: impl FnOnce() -> Overview) {
         self.service.overview.get_or_init(overview);
     }
@@ -345,7 +347,8 @@ impl Service {
         }
     }
 
-    /// Runs `answer` on a blocking thread, where it may block or panic without harm.
+    /// Runs `answer`, which builds a response, on one of tokio's blocking threads, where it may block or panic without
+    /// harm. Responds with 500 if `answer` panics, and with 503 if it does not finish in time.
     async fn ask(
         self: &Arc<Self>,
         answer: fn(&Service) -> Response<Full<Bytes>>,

@@ -24,7 +24,8 @@ pub struct NodeSource {
     pub data_dir: String,
     /// The data directory of each shard.
     pub shard_dirs: Vec<String>,
-    /// How writes are made durable: `dsync` or `linked_fdatasync`.
+    /// How the node makes its disk writes durable: `dsync` (each write carries `RWF_DSYNC`), or `linked_fdatasync`
+    /// (each write is linked to an `fdatasync` in io_uring).
     pub durable_mode: String,
     /// Whether the shards' threads are pinned to CPU cores.
     pub pinned: bool,
@@ -32,7 +33,8 @@ pub struct NodeSource {
     pub started: Instant,
     /// The node's certificates, and its TLS counters.
     pub tls: Option<Arc<NodeTls>>,
-    /// The router, MemDS server and GAC server that run in the node's process. Each is added once it has started.
+    /// The other servers that run in the node's process: a router, a MemDS server, and a GAC (global admission control)
+    /// server. Each is added to the list once it has started.
     pub roles: Arc<Mutex<Vec<Arc<dyn RoleSource>>>>,
     /// Each shard's address and metrics, ordered by shard number.
     pub shards: Vec<(SocketAddr, Arc<ShardMetrics>)>,

@@ -16,10 +16,10 @@ pub use crate::metrics::{PartitionStatus, ZonesStatus};
 /// Whether a server can serve requests, as `/health` reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// True when every shard serves.
+    /// Whether the server can serve requests. A node is ready when all its shards serve.
     pub ready: bool,
-    /// One word for the state. For a node, it is `failed` if any shard has failed. Otherwise it is the phase of the
-    /// first shard that is not serving, or `serving` if all shards serve.
+    /// The server's state, in one word. For a node, the word is `failed` if any shard has failed. Otherwise it is the
+    /// lifecycle phase of the first shard that is not serving, such as `recovering`, or `serving` if all shards serve.
     pub state: String,
     /// Why the server is not ready, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,8 +83,8 @@ pub struct NodeStatus {
     pub uptime_seconds: f64,
     /// The node's data directory.
     pub data_dir: String,
-    /// How writes are made durable: `dsync` or `linked_fdatasync`, or `portable` if `forebay dev` runs without
-    /// io_uring.
+    /// How the node makes its disk writes durable: `dsync` (each write carries `RWF_DSYNC`), `linked_fdatasync` (each
+    /// write is linked to an `fdatasync` in io_uring), or `portable` if `forebay dev` runs without io_uring.
     pub durable_mode: String,
     /// Whether the shards' threads are pinned to cores.
     pub pinned: bool,
@@ -118,7 +118,7 @@ pub struct ShardStatus {
     pub phase: String,
     /// The partitions that have a replica on the shard.
     pub partitions: Vec<PartitionStatus>,
-    /// Connections and waiting work.
+    /// The shard's numbers of connections, and of replies and reads that are waiting.
     pub queues: QueueStatus,
     /// The positions and counters of the WAL.
     pub log: LogStatus,
@@ -128,7 +128,7 @@ pub struct ShardStatus {
     pub overlay: OverlayStatus,
     /// The last checkpoint.
     pub checkpoint: CheckpointStatus,
-    /// The last or current recovery.
+    /// The progress of the shard's last or current recovery, which replays the WAL at startup.
     pub recovery: RecoveryStatus,
     /// The counters of io_uring and the event loop.
     pub ring: RingStatus,
@@ -146,7 +146,7 @@ pub struct ShardStatus {
     pub refusals: Vec<CountStatus>,
 }
 
-/// Connections and waiting work of a shard.
+/// A shard's numbers of connections, and of replies and reads that are waiting.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct QueueStatus {
@@ -248,7 +248,7 @@ pub struct DamageStatus {
     pub members: u64,
     /// The number of corrupt ranges in the WAL whose contents were still needed.
     pub log_ranges: u64,
-    /// The number of the shard's replicas that were lost together with its WAL, and wait to be replaced.
+    /// The number of the shard's replicas that were lost when the shard lost its WAL, and that wait to be replaced.
     pub members_lost: u64,
 }
 
@@ -352,7 +352,8 @@ impl ReplicationStatus {
     }
 }
 
-/// Groups that lack a replica, or could not survive the loss of another.
+/// The groups that are *at risk* for one reason. A group is at risk if it lacks a replica, or could not survive the
+/// loss of another replica.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RiskStatus {
     /// The number of groups that are at risk for this reason.
@@ -386,9 +387,9 @@ pub struct RequestStatus {
     pub count: u64,
     /// The median latency in microseconds, as the shard measures it.
     pub p50_microseconds: f64,
-    /// 99th percentile.
+    /// The 99th percentile of the latency, in microseconds.
     pub p99_microseconds: f64,
-    /// 99.9th percentile.
+    /// The 99.9th percentile of the latency, in microseconds.
     pub p999_microseconds: f64,
     /// The maximum latency.
     pub max_microseconds: f64,

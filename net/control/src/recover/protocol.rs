@@ -25,7 +25,7 @@ pub struct ReplicaId {
     pub peer: Peer,
 }
 
-/// A request to one shard.
+/// A command that `forebay admin recover` sends to one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverCommand {
@@ -39,11 +39,12 @@ pub enum RecoverCommand {
     Definitions(TableId),
     /// Reads a replica's reserved rows: the rows of its B-tree that are not items, such as change records and locks.
     Inspect(ReplicaId),
-    /// Asks whether a replica has applied a change record that the archive holds. The two numbers are the record's
-    /// position in the change feed, and its hash.
+    /// Asks whether a replica has applied a given record of the change log, which the sender has found in the archive.
+    /// The two numbers are the record's position and its hash.
     HasRecord(ReplicaId, u64, u64),
-    /// Reads one page of a replica's items, from this key on. If the key is that of a reserved row, the command reads
-    /// reserved rows instead of items. For the system group, secrets and audit records are left out.
+    /// Reads the next batch of a replica's items, beginning at the given key. If that key belongs to a reserved row (a
+    /// B-tree row that is not an item), the command reads reserved rows instead of items. For the system group, secrets
+    /// and audit records are left out.
     Read(ReplicaId, Bytes),
     /// Makes the shard permanently reject the nodes that `topology` lists as removed, and ends every other recovery
     /// session on the shard. The shard reports the command as done once the removal of those nodes is durable.
@@ -61,8 +62,9 @@ pub enum RecoverCommand {
     Step(u64, RecoverStep),
 }
 
-/// One change that a recovery makes. A step that carries a ballot is executed only by a replica that was forced to lead
-/// under that ballot. The step thus takes effect after all earlier steps.
+/// One change that a recovery makes. A step that carries a ballot is executed only by a replica that the `Force` step
+/// has made leader, and that still leads under that ballot. All steps with one ballot thus go into the same leader's
+/// log, where each takes effect after the earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverStep {
@@ -75,52 +77,58 @@ pub enum RecoverStep {
         /// The table's record and settings; empty for the system group.
         definition: Bytes,
     },
-    /// Forces a replica to lead: see [`forebay_core::paxos::Replica::force`]. The response has the ballot once the
-    /// replica has applied its log.
+    /// Forces a replica to become its group's leader, even if the surviving replicas are no quorum: see
+    /// [`forebay_core::paxos::Replica::force`]. Once the replica has applied its log, the response has the ballot under
+    /// which it leads.
     Force {
         /// The future leader.
         replica: ReplicaId,
         /// The surviving replicas, including the future leader.
         survivors: Vec<ReplicaId>,
-        /// The highest ballot that the recovery has seen in the group. The forced leader chooses a higher one.
+        /// The highest ballot that the recovery has seen in the group. The replica that is forced to lead chooses a
+        /// higher ballot.
         seen: Ballot,
     },
-    /// Proposes these rows (keys and values) to the replica's log, unchanged. The shard may take only the first rows,
-    /// and responds with their number. An empty value deletes its key.
+    /// Proposes these rows (keys and values) to the replica's log, unchanged. A row with an empty value deletes its
+    /// key. The shard may propose only the first few rows, and responds with the number that it has proposed.
     Write(ReplicaId, Ballot, Vec<(Bytes, Bytes)>),
-    /// Replaces the system group's access keys with these keys, if the given revision is newer than that of the stored
-    /// keys.
+    /// Replaces the system group's access keys with these keys. The number is the revision of the given keys. The step
+    /// changes nothing unless that revision is newer than the revision of the stored keys.
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
-    /// Restores entries of the system group's access list. Each given entry replaces the stored one if the stored one
-    /// is older. Since cluster version 17.
+    /// Restores entries of the system group's *access list*, which holds what routers need to authorize requests, such
+    /// as access keys, policies and roles. Each given entry replaces the stored entry if the stored entry is older.
+    /// Since cluster version 17.
     RestoreAccess(ReplicaId, Ballot, Vec<Change>),
-    /// Makes a shard read the access keys and the region pairings from its replica of the system group, and keep them
-    /// in memory for `WriteSecrets`. These secrets are thus never sent to `forebay admin recover`. Since cluster
-    /// version 17.
+    /// Makes a shard read the cluster's secrets from its replica of the system group, and keep them in memory for the
+    /// `WriteSecrets` step. The secrets are the access keys, and the *pairings* with which the cluster reaches other
+    /// regions. They are thus never sent to `forebay admin recover`. Since cluster version 17.
     KeepSecrets(ReplicaId),
     /// Writes the secrets that the shard has read in `KeepSecrets` into the shard's new replica of the system group.
     /// Since cluster version 17.
     WriteSecrets(ReplicaId, Ballot),
-    /// Lets the group serve. The step is done once the group serves.
+    /// Allows the group of a replica that was forced to lead to serve requests. The shard reports the step as done once
+    /// the group serves.
     Release(ReplicaId, Ballot),
     /// Drops a replica that does not serve.
     Discard(ReplicaId),
-    /// Updates the catalog: the group in this record replaces the partition at the record's first key. Only the system
-    /// group's leader accepts this step.
+    /// Updates the system group's catalog of tables and partitions: the group in this record replaces the partition
+    /// that has the record's first key. Only the system group's leader accepts this step.
     Record(#[serde(with = "encoded")] PartitionRecord),
-    /// Reports that a base table (the first field) or its derived tables may have lost writes. The set lists the
-    /// affected tables, each with `true` if one of its key ranges restarts empty. Only the system group's leader
-    /// accepts this step.
+    /// Reports that a table (the first field) may have lost writes, or that the internal tables for its indexes and its
+    /// stream may have. The system group then resynchronizes the affected indexes, stream and replicas in other
+    /// regions. The set lists the affected tables, each with `true` if one of its key ranges restarts empty. Only the
+    /// system group's leader accepts this step.
     Resync(TableId, BTreeSet<(TableId, bool)>),
-    /// Waits until the earlier steps that changed the catalog are chosen. The sender must compare the ballot in this
-    /// step's response with the ballots in the earlier steps' responses: only equal ballots prove that those steps are
-    /// chosen. Only the system group's leader accepts this step.
+    /// Waits until the log entries of the earlier `Record` and `Resync` steps are chosen. Only the system group's
+    /// leader accepts this step. The sender must compare the ballot in this step's response with the ballots in the
+    /// earlier steps' responses. If they differ, the leadership has changed in between, and the earlier steps may have
+    /// been lost.
     Flush,
     /// Adds a record to the audit log. The fields are the record's table and its detail text.
     Audit(String, String),
 }
 
-/// A shard's response.
+/// A shard's response to a `RecoverCommand`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverAnswer {
@@ -129,8 +137,9 @@ pub enum RecoverAnswer {
     Count(usize, Option<usize>),
     /// The response to [`RecoverCommand::Survey`].
     Survey(ShardSurvey),
-    /// The response to [`RecoverCommand::Definitions`]: one page of table ids with their definitions, the cluster's
-    /// archive if it has one, and the policy for certificates. An empty list of tables marks the last page.
+    /// The response to [`RecoverCommand::Definitions`]. The fields are one page of table ids with their definitions,
+    /// the settings of the cluster's archive if it has one, and the restrictions and revocations of certificates. An
+    /// empty list of tables marks the last page.
     Definitions(Vec<(TableId, Bytes)>, Option<ClusterArchive>, Policy),
     /// The response to [`RecoverCommand::Inspect`].
     Details(ReplicaDetails),
@@ -145,11 +154,12 @@ pub enum RecoverAnswer {
     Ballot(Ballot),
     /// The step is done.
     Done,
-    /// The shard is waiting for what the text describes. The sender should repeat the command.
+    /// The shard cannot complete the command yet, and the sender should repeat it. The text names what the shard is
+    /// waiting for.
     Later(String),
     /// The step was not executed, because the replica or the group's leader has changed since the sender last saw it.
     Changed,
-    /// A page of the replica is corrupt.
+    /// The command has failed, because a page of the replica's B-tree is corrupt.
     Corrupt,
 }
 
@@ -158,11 +168,12 @@ pub enum RecoverAnswer {
 pub struct Drive {
     /// The data directory on the drive.
     pub path: String,
-    /// Whether the drive was given up, so that the node will never open the shard's files on it again.
+    /// Whether an operator has declared the drive lost. The node then never opens the shard's files on that drive
+    /// again.
     pub is_barred: bool,
 }
 
-/// One page of a shard's replicas, with the state of its drive.
+/// The response to a survey: reports on one batch of a shard's replicas, and the state of the shard's drive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardSurvey {
     /// The responding node.
@@ -177,7 +188,7 @@ pub struct ShardSurvey {
     pub now_micros: u64,
     /// The highest ballot that this shard has seen in an announcement of the system group's leader.
     pub system_ballot: Ballot,
-    /// The replicas of this page.
+    /// The reports on the replicas in this batch.
     pub replicas: Vec<ReplicaReport>,
     /// The position at which the next page starts, for the next `RecoverCommand::Survey`. None on the last page.
     pub next: Option<u32>,
@@ -220,13 +231,14 @@ pub struct ReplicaReport {
     pub configurations: Vec<ConfigurationAt>,
     /// The highest ballot that the replica has promised.
     pub promised: Ballot,
-    /// The slot after which the replica's log begins.
+    /// The last slot that was trimmed from the replica's log. The log begins with the next slot.
     pub trimmed: Slot,
     /// The last slot in the replica's log.
     pub last: Slot,
-    /// The last applied slot. None if the replica has no complete and intact state.
+    /// The last slot that the replica has applied. None if the replica's copy of the items is missing, incomplete or
+    /// corrupt.
     pub applied: Option<Slot>,
-    /// Whether the replica's state has a corrupt page.
+    /// Whether the replica's B-tree has a corrupt page.
     pub is_corrupt: bool,
     /// The revision of the table's features (such as indexes, stream and TTL) that the partition is configured with.
     /// Only a leader reports it.
@@ -238,9 +250,9 @@ pub struct ReplicaReport {
 /// A transaction with locks or an unfinished commit in a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTransaction {
-    /// When the transaction's attempt began, in microseconds since 1970.
+    /// When the current attempt to commit the transaction began, in microseconds since 1970.
     pub start_micros: u64,
-    /// The attempt's id.
+    /// The random id of the current attempt to commit the transaction.
     pub id: u64,
     /// When the transaction was prepared in this partition; 0 from a node before cluster version 16.
     #[serde(default)]
@@ -252,30 +264,33 @@ pub struct OpenTransaction {
     pub keys: Vec<Bytes>,
 }
 
-/// The contents of a replica's reserved rows. Times are in microseconds since 1970, and 0 if absent.
+/// The details of a replica that its shard reads from the *reserved rows*: the B-tree rows that are not items, such as
+/// change records and locks. Times are in microseconds since 1970, and 0 if absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDetails {
-    /// The description of the replica's table.
+    /// The encoded `TableDescription` of the replica's table.
     pub description: Bytes,
-    /// The time of the last record in the replica's change feed, which the archive reads.
+    /// The time of the last record in the replica's *change feed*, which is its change log as the archive reads it.
     pub feed_micros: u64,
-    /// The time of the last record in the replica's change queue, which indexes, streams and other regions read.
+    /// The time of the last record in the replica's *change queue*, which is its change log as indexes, streams and
+    /// other regions read it.
     pub queue_micros: u64,
-    /// The time up to which the replica has all acknowledged writes. A replica that a recovery has forced to lead may
-    /// have later records, but they do not raise this time. They may come from a deposed leader, and no quorum may have
-    /// chosen them.
+    /// The time up to which the replica has all acknowledged writes. When a recovery forces the replica to lead, the
+    /// replica also applies entries that no quorum may have chosen, such as a deposed leader's. Those entries may have
+    /// later timestamps, but they do not raise this time.
     pub chosen_micros: u64,
     /// The last time at which heartbeats showed that the replica was up to date with its leader. The shard keeps this
     /// time only in memory, so it is 0 after a restart.
     pub current_micros: u64,
     /// Transactions that began at or before this time cannot commit in the partition.
     pub transaction_floor_micros: u64,
-    /// Whether the partition was created by a split, and has inherited a change queue from its parent.
+    /// Whether the partition was created by a split, and has inherited its parent's *change queue*: the change log as
+    /// indexes, streams and other regions read it.
     pub is_heir: bool,
     /// The stored result of the partition's last recovery.
     pub seal: Option<Seal>,
-    /// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that the partition's change feed
-    /// reports to the archive.
+    /// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that the partition reports to the
+    /// archive along with its changes. It identifies the last `forebay admin recover` of the partition's keys.
     #[serde(default)]
     pub recovered_micros: u64,
     /// All open transactions in the partition.

@@ -25,14 +25,16 @@
 //! a Hello, and the accepting shard responds with a Welcome. Three rules make the two shards settle on the same single
 //! connection:
 //!
-//! 1. A shard dials only while it has no connection. A Hello that is *newer* than the current connection's therefore
-//!    shows that the sender has lost that connection, and the new connection replaces it. Hellos are ordered by the
-//!    sender's incarnation and dial number. A Welcome carries the acceptor's own dial number, which makes the
-//!    acceptor's earlier Hellos stale. Such a Hello is rejected if it arrives late (`superseded`). A Hello from a later
+//! 1. A shard dials only while it has no connection. A Hello that is *newer* than the current connection's Hello
+//!    therefore shows that its sender has lost that connection, and the new connection replaces the current one. Hellos
+//!    are ordered by the sender's *incarnation* (its restart count), and then by its *dial number* (its count of dials
+//!    to this peer). A Welcome carries the accepting shard's own dial number, which makes all Hellos that this shard
+//!    has sent before stale. A stale Hello that arrives late is rejected (`superseded`). A Hello from a later
 //!    incarnation is also rejected while the earlier incarnation is still connected, because that Hello may come from a
 //!    clone of the node. If the earlier process is dead instead, its connection soon closes or times out.
-//! 2. While its own Hello is in flight, the shard with the lower peer number rejects the other shard's Hello
-//!    (`crossing`). The shard with the higher number abandons its own Hello.
+//! 2. If both shards dial at once, the connection that the shard with the lower peer number has dialed wins. While its
+//!    own Hello is in flight, that shard rejects the other shard's Hello (`crossing`). The shard with the higher number
+//!    abandons its own Hello.
 //! 3. A connection is established once the Welcome is sent or received. Later failures show as a closed connection or a
 //!    timeout.
 //!
@@ -59,16 +61,19 @@
 //! The shell first delivers all events: [`Links::received`] passes messages to the [`Sink`], which feeds liveness
 //! and the replicas. Then it does the following:
 //!
-//! 1. Call [`Links::may_judge`], which says whether timeouts can be trusted in this turn. See [`PauseGuard`].
-//! 2. If they can, call `Liveness::tick` and [`Links::tick`]. If not, set `Effects::run_again` and call only
-//!    `Liveness::beat`, because a late shard is still alive.
-//! 3. Send liveness's messages (`send_pair`) and call [`Links::take_waiting`]. Then tick the groups that had
-//!    events, and send their messages (`send`, `send_entries`).
+//! 1. Call [`Links::may_judge`], which says whether timeouts can be trusted in this turn. They cannot right after the
+//!    process was paused, when every peer seems silent. See [`PauseGuard`].
+//! 2. If timeouts can be trusted, call [`Links::tick`], and `Liveness::tick` of the failure detector (*liveness*).
+//!    Otherwise set `Effects::run_again`, and call only `Liveness::beat`, so that the peers still get this shard's
+//!    heartbeats.
+//! 3. Send the failure detector's messages (`send_pair`), and call [`Links::take_waiting`] to deliver received messages
+//!    that were deferred. Then tick the groups that had events, and send their messages (`send`, `send_entries`).
 //! 4. Call [`Links::flush`], which sends at most one buffer per connection.
 //! 5. Call [`Links::sleeps_until`] with the shell's wake-up time, which is no later than [`Links::next_due`].
 //!
-//! The `Sink` must make one check that a link cannot make: the member that a message names as its sender must, by the
-//! group's configuration, be on the peer that sent the message.
+//! The `Sink`, which receives the messages, must make one check that a link cannot make, because links do not know the
+//! groups' members. A Paxos message names a member as its sender. The `Sink` must check that the group's membership
+//! places that member on the peer shard from which the message came.
 //!
 //! TLS (the `tls` module) wraps a connection's bytes. The links see only the node id of the peer's certificate, which
 //! is passed to [`Links::connected`]. A snapshot transfer uses the link's ordinary connection. Only one part of a
@@ -120,7 +125,7 @@ pub const LINK_TOKEN_BIT: u64 = 1 << 63;
 pub struct PeerInfo {
     /// The identity that the peer's handshake must show.
     pub expected: Expected,
-    /// The address of the peer's port for other shards.
+    /// The address at which the peer accepts links from other shards.
     pub address: SocketAddr,
 }
 
@@ -132,8 +137,8 @@ pub enum LinkEvent {
     Up(Peer),
     /// The link is down, and its queued messages are lost.
     Down(Peer),
-    /// The peer has seen a later incarnation (restart count) of this shard than the current one, so this shard is
-    /// running on stale data.
+    /// The peer has rejected this shard's handshake, because it has seen a higher incarnation (restart count) of this
+    /// shard before. This shard is therefore running on an old copy of its data.
     Outlived(Peer),
 }
 
@@ -187,13 +192,15 @@ struct Conn {
     unfinished_since: Option<Nanos>,
     sent_at: Nanos,
     keep_alives: u64,
-    /// Whether the connection's initial test with full-size packets is unfinished: this shard has queued its `Probe`,
-    /// and has received nothing but the peer's `Probe` since the handshake.
+    /// Whether the connection is still being tested with full-size packets. For that test, each end sends a large
+    /// `Probe` message after the handshake. The flag is true once this shard has queued its `Probe`, and until it
+    /// receives any message other than the peer's `Probe`.
     is_silent: bool,
     /// Whether this shard has sent another `Probe` after the connection's initial one, and the peer has not responded
     /// to it yet.
     awaits_probe: bool,
-    /// Whether the peer's release supports `Probe` and `EarlyAck`.
+    /// Whether the peer's release supports two kinds of message: `Probe`, which tests the connection with full-size
+    /// packets, and `EarlyAck`, a heartbeat acknowledgement that overtakes queued messages.
     marks_early_acks: bool,
 }
 
@@ -224,8 +231,8 @@ struct Link {
     established: Option<ConnId>,
     up_since: Nanos,
     dialing: Dialing,
-    /// The peer's incarnation and dial number in the newest handshake that this shard has accepted. Together they order
-    /// the peer's handshakes.
+    /// The peer's incarnation (restart count) and dial number (its count of dials to this shard), from the newest
+    /// handshake that this shard has accepted. Comparing this pair tells which of the peer's handshakes is newer.
     seen: (u64, u64),
     /// The newest protocol version that the peer offered in its last handshake.
     shown: Option<u16>,
@@ -233,15 +240,15 @@ struct Link {
     failures: u32,
     times_established: u64,
     silent_connections: probe::SilentConnections,
-    /// Whether this shard does not send its WAL position to the peer. After a restart, the shard first needs the
-    /// position that the peer remembers, to detect a rollback of its own WAL. Sending the current position would
-    /// overwrite the remembered one.
+    /// Whether this shard withholds its durable WAL position from the peer. The peer remembers the last position that
+    /// it was sent. After a restart, this shard compares that position with its own WAL, to detect that the WAL has
+    /// lost its end. Sending the current position before that check would overwrite the remembered position.
     withholds_position: bool,
-    /// Whether dialing the peer is suspended, even if the link is wanted.
+    /// Whether dialing the peer is suspended, even if the peer is in `Links::wanted`, the set of peers to dial.
     is_deferred: bool,
-    /// The incarnation and sequence number in the relay header of the peer's last such message. Relayed messages travel
-    /// through shard 0, and so can arrive out of order. A message of the same incarnation without a higher sequence
-    /// number has been overtaken, and is dropped.
+    /// The peer's incarnation (restart count) and sequence number, from its last message with a relay header. Such
+    /// messages may travel through shard 0 instead of over a direct link, and so can arrive out of order. A message of
+    /// the same incarnation without a higher sequence number has been overtaken, and is dropped.
     relayed: (u64, u64),
 }
 
@@ -265,11 +272,12 @@ pub struct Links {
     /// The earliest time at which [`Links::tick`] has work.
     due: Nanos,
     claims: Vec<u32>,
-    /// This shard's durable WAL position, which is sent to peers ahead of group messages. With None, no position is
-    /// sent.
+    /// This shard's durable WAL position, which is sent to peers ahead of Paxos messages. The peers remember it, so
+    /// that this shard can detect after a restart that its WAL has lost its end. With None, no position is sent.
     standing: Option<Standing>,
-    /// The sequence number of the last message that this shard sent with a relay header (see the `relay` module).
-    /// Receivers use the numbers to drop messages that were overtaken.
+    /// The sequence number of the last message that this shard sent with a relay header. Such messages may travel
+    /// through shard 0 (see the `relay` module), and so can arrive out of order. Receivers use the numbers to drop
+    /// messages that were overtaken.
     sequence: u64,
     /// The number of messages for Paxos groups that were delivered in this turn of the event loop.
     turn_messages: usize,
@@ -353,8 +361,9 @@ impl Links {
         self.standing = Some(standing);
     }
 
-    /// Stops sending this shard's WAL position to any peer. [`Links::resume_position`] resumes it for one peer at a
-    /// time.
+    /// Stops sending this shard's WAL position to any peer. The peers thus keep the position that they remember from
+    /// before a restart, against which the shard checks its WAL. [`Links::resume_position`] resumes the sending for one
+    /// peer at a time.
     pub fn withhold_position(&mut self) {
         self.links.iter_mut().for_each(|link| link.withholds_position = true);
     }
@@ -522,7 +531,7 @@ impl Links {
         self.place(peer).is_ok_and(|place| self.links[place].established.is_some())
     }
 
-    /// The link to `peer`, if there is one.
+    /// Returns the status of the link to `peer`, whether it is up or down. None if `peer` is unknown.
     #[must_use]
     pub fn status(&self, peer: Peer) -> Option<LinkStatus> {
         let link = &self.links[self.place(peer).ok()?];
@@ -548,7 +557,8 @@ impl Links {
         &self.counters
     }
 
-    /// The details of recently rejected messages and handshakes, for the log.
+    /// Returns the details of recently rejected messages and handshakes, from which the caller writes log messages for
+    /// operators.
     pub fn words(&mut self) -> &mut RefusalDetails {
         &mut self.words
     }

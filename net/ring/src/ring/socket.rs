@@ -23,8 +23,9 @@
 //! `CANCELS_MAX` attempts it shuts down the socket, which ends every operation on the socket.
 //!
 //! Zero-copy sends (`SEND_ZC`) are not used. They are faster only from about 2 KiB on a real NIC, and slower on
-//! loopback. To use them, change `send_entry`. The slab of operations already handles their second completion
-//! (`F_NOTIF`), because it keeps an entry until a completion without `F_MORE` arrives.
+//! loopback. To use them, change `send_entry`. A zero-copy send has a second completion (`F_NOTIF`). The ring's table
+//! of operations in flight already handles that, because it keeps an operation until a completion without `F_MORE`
+//! arrives.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
@@ -52,7 +53,7 @@ pub(super) const ACCEPT_PAUSE_NANOS: u64 = 10 * Nanos::PER_MILLI;
 #[derive(Debug)]
 pub(super) struct Listener {
     pub(super) socket: TcpListener,
-    /// The socket's index among the ring's fixed files.
+    /// The socket's index in the io_uring file table (the ring's fixed files).
     pub(super) file: u32,
     /// When to submit the accept operation again, after it has failed. None if no retry is pending.
     pub(super) arm_at: Option<Nanos>,
@@ -82,7 +83,7 @@ enum State {
 #[derive(Debug)]
 struct Conn {
     generation: u32,
-    /// The socket's index among the ring's fixed files.
+    /// The socket's index in the io_uring file table (the ring's fixed files).
     file: u32,
     state: State,
     reason: CloseReason,
@@ -101,8 +102,9 @@ pub(super) struct Conns {
     slots: Vec<Conn>,
     free: Vec<u32>,
     connections_max: u32,
-    /// The draining connections with their deadlines, earliest first. The entry of a connection that has already closed
-    /// is removed only when it reaches the front.
+    /// The draining connections, which are closing gracefully and wait for the peer's FIN. Each has the deadline of
+    /// that wait, and the earliest is first. The entry of a connection that has already closed is removed only when it
+    /// reaches the front.
     draining: VecDeque<(Nanos, ConnId)>,
 }
 
@@ -313,8 +315,8 @@ impl Shell {
         machine.connected(conn, listener, token, now);
     }
 
-    /// Rejects a connection above the connection limit. Tries once, without blocking, to send the prepared message
-    /// `farewell`, and then closes the socket.
+    /// Rejects a new connection that exceeds the connection limit. Tries once, without blocking, to send the prepared
+    /// rejection message (`farewell`), and then closes the socket.
     fn turn_away(&mut self, queues: &mut Queues<'_>, file: u32) {
         let key = self.ops.insert(Op::Farewell);
         let length = self.farewell.len() as u32;
@@ -603,7 +605,8 @@ impl Shell {
         self.advance_close(queues, slot);
     }
 
-    /// Closes draining connections whose deadline has passed, and re-arms paused accepts.
+    /// Closes the connections that have waited too long for the peer's FIN. Also submits the accept operation again for
+    /// listeners whose retry delay is over.
     pub(super) fn run_deadlines(&mut self, queues: &mut Queues<'_>, now: Nanos) {
         for listener in 0..self.listeners.len() {
             if self.listeners[listener].arm_at.is_some_and(|at| at <= now) {

@@ -9,9 +9,9 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `list` | one shard's list, verified by count and digest every second |
-//! | `directory` | all lists combined, and the lookups |
-//! | `metrics` | counters |
+//! | `list` | a copy of the partitions or tables that one shard reports, checked by count and hash every second |
+//! | `directory` | the reports of all shards combined, and the route lookups in them |
+//! | `metrics` | the server's counters and gauges |
 //!
 //! The shards are the only source of truth, so a server rebuilds its state from them within a few seconds of starting.
 //! A server needs the address of only one node, from which it discovers all the others.
@@ -21,11 +21,11 @@
 //! that it leads. Only a complete server responds "no such table". An incomplete server responds "not yet" instead.
 //!
 //! **A shard that is silent for 3 s** does not keep a server from being complete. By then the shard's groups usually
-//! have no leader, or have new leaders that report them. The silent shard may still lead its groups if the lease is
-//! longer than 3 s, or if the shard is cut off only from this server. In that case the shard's earlier reports stay
-//! valid, and routers query a second server for the routes that this one lacks. A server that reaches no shard is not
-//! complete. A node whose binary is too old to report does keep the server incomplete, because no other node reports
-//! the groups that it leads.
+//! have no leader, or have new leaders that report them. The silent shard may still lead its groups if the leader lease
+//! is longer than 3 s, or if the shard is cut off only from this server. In that case the shard's earlier reports stay
+//! valid, and routers get the routes that this server lacks from a second server. There are two exceptions. A server
+//! that reaches no shard at all is not complete. And a node whose binary is too old to report its partitions keeps the
+//! server incomplete, because no other node reports the groups that the old node leads.
 //!
 //! # Access keys
 //! Once a router has asked for the access keys of the DynamoDB API, the MemDS server polls the system group's leader
@@ -82,12 +82,13 @@ const KEYS: usize = 2;
 const KEYS_PAUSE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// The limit on lookups in one frame.
 pub const QUESTIONS_MAX: usize = 4096;
-/// How often the server checks which shards are due for a poll. `CHECK_NANOS` applies until all shards have reported
-/// their partitions, and `CHECK_NANOS_COMPLETE` afterwards.
+/// How often the server checks which shards are due for a poll. `CHECK_NANOS_COMPLETE` applies while the server is
+/// *complete*: it knows all tables, and every responding shard has reported its partitions. `CHECK_NANOS` applies
+/// otherwise.
 const CHECK_NANOS: u64 = 20 * Nanos::PER_MILLI;
 const CHECK_NANOS_COMPLETE: u64 = 250 * Nanos::PER_MILLI;
-/// The minimum pause between two checks of the shards is one millisecond for every this many shards. A check visits
-/// every shard, so a larger cluster is checked less often.
+/// The number of shards that lengthen the minimum pause between two checks for due polls by one millisecond. A check
+/// visits every shard, so a larger cluster is checked less often.
 const SHARDS_PER_PAUSE_MILLI: usize = 256;
 /// How often the metrics and the status report are updated.
 const REPORT_NANOS: u64 = Nanos::PER_SECOND / 4;
@@ -180,7 +181,7 @@ pub struct Memds {
     /// The amounts that this thread has added to two gauges that all threads share: open connections, and paused
     /// connections.
     counted: [u64; 2],
-    /// Whether this is the first thread, which polls the shards.
+    /// Whether this is the server's first thread. Only that thread polls the shards.
     polls: bool,
     sources: Sources,
     shared: Shared,
@@ -189,7 +190,7 @@ pub struct Memds {
     has_been_complete: bool,
     now: Nanos,
     check_at: Nanos,
-    /// The earliest time for the next check of the shards.
+    /// The earliest time at which the server may check again which shards are due for a poll.
     paused_until: Nanos,
     report_at: Nanos,
     stop_by: Option<Nanos>,
@@ -462,8 +463,8 @@ impl Memds {
         self.sources.step(now, fx, |source, list, out| {
             let leads_system = source.peer.is_some() && source.peer == system_leader;
             match (list, &known.keys) {
-                // Poll the system group's leader for the access keys, but only if its `trouble` is None. A shard
-                // without `trouble` has shown that it belongs to this cluster.
+                // Poll the system group's leader for the access keys, but only while no problem (`trouble`) is recorded
+                // for that shard. A shard without a recorded problem has shown that it belongs to this cluster.
                 (KEYS, Some(keys)) if leads_system && source.trouble.is_none() => {
                     AdminCommand::Keys(keys.poll()).append_to(out, KEYS as u64);
                 }

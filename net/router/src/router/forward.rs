@@ -45,8 +45,8 @@ const HELD_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 /// The time after a request's arrival by which its MemDS lookups have normally completed.
 const ANSWERED_NANOS: u64 = 3 * BEAT_NANOS;
 
-/// The members of one partition's group, presented to the retry state machine as the shards to which it may send a
-/// request.
+/// The members of one partition's group, as the router's route lists them. A request's retry state machine (`Attempt`)
+/// chooses among these members the shard to which the request is sent.
 struct Known<'a> {
     route: &'a Route,
     upstreams: &'a mut Upstreams,
@@ -119,7 +119,7 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// A shard's response, classified.
+/// A shard's response, classified as either a regular reply, or a rejection (an error or a redirect to the leader).
 enum Answer {
     Reply,
     Refused(routing::Refusal<std::net::SocketAddr>),
@@ -146,7 +146,8 @@ fn answer(frame: &Frame<'_>, reached: std::net::IpAddr) -> Option<Answer> {
     Some(Answer::Reply)
 }
 
-/// Whether the frame announces that the shard has stopped, after responding to every request that it had read.
+/// Whether the frame is a shard's notice that it has shut down. A shard sends that notice after it has responded to
+/// every request that it has read.
 pub(super) fn is_stop_notice(frame: &Frame<'_>) -> bool {
     let is_stop =
         |it: &ArchivedErrorReply<'_>| it.code.to_native() == ErrorCode::ShuttingDown as u16;
@@ -182,8 +183,10 @@ impl Router {
         false
     }
 
-    /// Rejects the request in the router if one of its token buckets is empty, or if it is a write to a
-    /// table that occupies most client connections.
+    /// Rejects the request in the router, so that it never reaches a shard, in two cases. In the first, one of the
+    /// router's token buckets for the request is empty. The router keeps such buckets for requests that shards have
+    /// recently throttled. In the second, the request writes to a table whose requests occupy most of this thread's
+    /// client connections.
     #[inline]
     fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
         let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
@@ -202,7 +205,8 @@ impl Router {
         }
     }
 
-    /// Updates the request's token buckets from a shard's final response.
+    /// Updates the router's token buckets for the request, according to whether the shard's final response has
+    /// throttled the request or accepted it.
     fn update_buckets(&mut self, slot: u32, reply: &Reply<'_>) {
         let is_throttle = reply.envelope.cause().is_throttle();
         if !is_throttle && self.throttles.is_empty() {
@@ -222,8 +226,9 @@ impl Router {
         request.attempt = Some(Attempt::new(kind, POLICY, request.deadline, turn));
     }
 
-    /// Returns the request's next step, as its retry state machine decides it. `ask` makes the call, and gets the state
-    /// machine and the group members in the request's current route.
+    /// Returns the request's next step, as its retry state machine (`Attempt`) decides it. The closure `ask` calls the
+    /// appropriate method of that state machine. Its arguments are the state machine, and the group's members according
+    /// to the request's current route.
     fn decide(
         &mut self,
         slot: u32,
@@ -491,8 +496,8 @@ impl Router {
                 self.begin_attempt(slot);
                 self.carry_out(slot, Step::Wait { nanos });
             }
-            // The replica's data is too stale for this read. The replica may be the group's only one and about to lead
-            // again, so retry after a pause instead of failing.
+            // The replica's data is too stale for this eventually consistent read. The replica may be the group's only
+            // one, and about to become its leader again. So retry after a pause instead of failing.
             ErrorCode::TooStale if is_stale => {
                 self.carry_out(slot, Step::Wait { nanos: NO_LEADER_NANOS })
             }
@@ -524,9 +529,9 @@ impl Router {
             // The system group's new leader is still loading the tables. That is the last part of an election, and the
             // router hides elections from clients.
             ErrorCause::TablesLoading => NO_LEADER_NANOS,
-            // An overloaded shard slows down a directly connected client by pausing its connection. The shard cannot
-            // pause a router's connection, which many clients share, so it rejects the write, and the router delays
-            // that write instead.
+            // An overloaded shard slows down a directly connected client by pausing that client's connection. The shard
+            // cannot pause a router's connection, which many clients share, so it rejects the write instead. The router
+            // then slows its native client down, by retrying the write after a delay.
             ErrorCause::Shed if caller.origin == Origin::Native => FULL_NANOS,
             _ => return None,
         };
@@ -626,8 +631,8 @@ impl Router {
         }
     }
 
-    /// Delivers the table description that is stored in `slot` to the client. This happens once MemDS has the table's
-    /// routes, or once the wait for them has timed out.
+    /// Sends the client the table description that the router has held back in the request's `slot`. The router holds a
+    /// new table's description back until MemDS has the table's routes, or until the wait for those routes times out.
     pub(super) fn present(&mut self, slot: u32) {
         let payload = std::mem::take(&mut self.requests.at(slot).payload);
         self.answered(slot, &Reply::plain(Kind::TableReply, &payload));
@@ -698,8 +703,8 @@ impl Router {
             return;
         };
         self.context.metrics.refused(code);
-        // These two errors are left out of the counts by table, because the client reacts to them by sending the
-        // request again.
+        // These two errors are left out of the per-table counts of outcomes. Neither is a final outcome, because the
+        // client reacts to them by sending the request again.
         if !matches!(code, ErrorCode::WrongPartition | ErrorCode::ShuttingDown) {
             let outcome = Outcome::of_cause(code, envelope.cause());
             self.by_table.count(caller.table, caller.kind, outcome);

@@ -27,9 +27,9 @@ use crate::frame::{FRAME_ALIGN, Frame, PAYLOAD_BYTES_MAX};
 use crate::machine::ConnId;
 use crate::metrics::table_of;
 
-/// The deadline of an item request. Clients normally time out sooner.
+/// The time limit for a request that reads or writes items. Clients normally time out sooner.
 const REQUEST_NANOS: u64 = 10 * Nanos::PER_SECOND;
-/// The deadline of a request that manages a table. It is long because such a request is slow for a table with many
+/// The time limit for a request that manages a table. It is long because such a request is slow for a table with many
 /// partitions.
 const TABLE_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The longest time for which the router delays its response about a new table until the MemDS servers have the table's
@@ -284,9 +284,10 @@ impl Router {
         let has_been_ready = &self.context.metrics.has_been_ready;
         if is_complete && !self.complete.contains(&true) && has_been_ready.get() > 0 {
             // A MemDS server is *complete* (knows all tables and partitions) again, after a period in which no server
-            // was. Drop the cached routes and table names, because the cluster may have been restored from backups
-            // during that period. The restored cluster's routes would have lower ballots and epochs than the cached
-            // routes, and would be ignored.
+            // was complete. The cluster may have been restored from backups during that period, so drop the cached
+            // routes and table names. The restored cluster's routes would have lower ballots and epochs (versions of
+            // their key ranges) than the cached routes. The cache would therefore take them for outdated, and ignore
+            // them.
             self.routes.forget_ranges();
             self.names = Names::default();
         }
@@ -306,9 +307,10 @@ impl Router {
 
     /// Handles a shard's rejection that may mean that the table was deleted. A node that was absent during the deletion
     /// still has a replica of the table, and that replica keeps redirecting requests. At a request's first such
-    /// rejection, the router asks MemDS whether the table exists. If the table's route has left the cache by a later
-    /// rejection, the request waits for a new MemDS lookup instead of trying further replicas. Returns true only in
-    /// that case.
+    /// rejection, the router therefore asks MemDS whether the table exists. If it does not, MemDS's response removes
+    /// the table's routes from the cache. At a later rejection, a request whose route is no longer cached waits for a
+    /// new MemDS lookup, instead of trying further replicas. Returns true only if the request now waits for that
+    /// lookup.
     pub(super) fn confirms_table(&mut self, slot: u32, code: ErrorCode) -> bool {
         let request = self.requests.at(slot);
         let (table, ticket) = (request.table, request.ticket);
@@ -429,7 +431,8 @@ impl Router {
         }
     }
 
-    /// Concludes a lookup that found no route, once all its servers have responded or disconnected.
+    /// Concludes a MemDS lookup that has not given its request a route, once all queried servers have responded or
+    /// disconnected. Depending on their responses, the request completes, keeps waiting or fails.
     fn settle(&mut self, asked: &Asked) {
         let quorum = self.lookups.quorum();
         let Some(search) = self.requests.search(asked).copied().filter(Search::is_over) else {

@@ -19,8 +19,9 @@ use crate::machine::SendBuf;
 /// How long the router sends writes without ids after a shard has rejected an id. A shard rejects ids while the
 /// cluster's upgrade to a version that supports them is unfinished.
 const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
-/// How long after the end of [`UNSTAMPED_NANOS`] the router still considers it likely that the cluster's upgrade is
-/// unfinished, and that the cluster therefore does not support write ids.
+/// A period that follows [`UNSTAMPED_NANOS`], the time for which the router sends no write ids after a shard has
+/// rejected one. During this period the router sends ids again, but still considers it likely that the cluster's
+/// upgrade is unfinished, and that the cluster does not support them.
 const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The pause between the loss of a write's response and the first lookup, which asks the leader whether it has executed
 /// the write.
@@ -29,9 +30,9 @@ const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
 /// smaller Put is sent unchanged.
 const SHORTENED_BYTES_MIN: usize = 256;
 
-/// Returns a smaller payload for a large Put that is sent only as a lookup, to ask whether the write was already
-/// executed. No leader executes a lookup, so the item is reduced to its key. Returns None if the request must be sent
-/// unchanged.
+/// Returns a smaller payload for a large Put that is sent only as a *lookup*, to ask the leader whether it has already
+/// executed the write. The leader does not execute a Put that is sent as a lookup, so the item is reduced to its key.
+/// Returns None if the request must be sent unchanged.
 #[inline]
 pub(super) fn short_lookup(request: &Request, stamp: Stamp, routes: &Routes) -> Option<SendBuf> {
     if stamp.term != LeaderTerm::NONE
@@ -81,12 +82,15 @@ impl Router {
         }
     }
 
-    /// Decides whether the router may ask the leader about a write that an SDK has retried. Such a lookup bypasses the
-    /// throttling that would reject a first attempt, so the number of these lookups is limited.
+    /// Decides whether the router may send a *lookup*, which asks the leader whether it has already executed a write
+    /// that an SDK has retried. A lookup bypasses the router's throttling, which might reject a first attempt. While
+    /// the table is throttled, the number of lookups is therefore limited.
     ///
     /// The limit is on the number of lookups in flight, and not on their rate. If a lookup is rejected, the write's
-    /// outcome is unknown, and the client gets status 500. Behind a load balancer, a limit on the rate would reject so
-    /// many lookups that status 500 would be the usual response of a table that merely exceeds its capacity.
+    /// outcome is unknown, and the client gets status 500. Behind a load balancer, the retry of a throttled write often
+    /// reaches another router, which does not know that the first attempt was throttled, and so needs a lookup. A limit
+    /// on the rate would reject so many of these lookups that status 500 would be the usual response of a table that
+    /// merely exceeds its capacity.
     pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
         let request = self.requests.at(slot);
         let is_throttled = is_crowded || self.throttles.is_throttling(request.table);
@@ -112,15 +116,17 @@ impl Router {
         goes_on
     }
 
-    /// Handles a leader's response that it has no record of a write's id, and has not executed the write now either.
-    /// The router sends the write again if that is safe, and otherwise reports an unknown outcome.
+    /// Handles a leader's response that it has no record of a write's id, and that it has not executed the request that
+    /// carried the id either. The router sends the write again if that is safe, and otherwise reports an unknown
+    /// outcome.
     pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, absent: Absent) {
         self.awaits_upgrade = false;
         self.requests.end_bypass(slot);
         let (now, request) = (self.now, self.requests.at(slot));
 
-        // The lookup for an SDK's retry has bypassed the router's throttling. The write must therefore pass that
-        // throttling now, before it is sent for execution.
+        // If the write is an SDK's retry, the router has so far only asked the leader about it, and that request has
+        // bypassed the router's throttling. The write must therefore pass that throttling now, before it is sent for
+        // execution.
         let needs_admission = request.write.is_some_and(|it| it.is_in_doubt() && !it.is_lost());
         if !request.write.as_mut().is_some_and(|it| it.on_absent(absent, now)) {
             return self.refuse_undecided(slot);
@@ -165,9 +171,10 @@ impl Router {
         // The cluster certainly lacks write ids if a shard rejected an id just before this request arrived, or since
         // then.
         let is_certain = caller.asked_at < self.unstamped_until;
-        // If the last rejection of a write id is older, the upgrade may have finished meanwhile, so the lack of ids is
-        // only likely. That suffices to respond to a single write with status 503, because the SDK then retries with
-        // the same id. It does not suffice to report a batch's items as unprocessed.
+        // If a shard last rejected a write id longer ago, the upgrade may have finished meanwhile, so it is only likely
+        // that the cluster lacks write ids. That likelihood suffices for responding to a single write with status 503,
+        // because the SDK then retries with the same id. It does not suffice for reporting a batch's items as
+        // unprocessed, which would claim that no earlier attempt has taken effect.
         let is_likely = self.awaits_upgrade
             && caller.asked_at < self.unstamped_until + UPGRADE_NEWS_NANOS
             && code == ErrorCode::NotLeader
@@ -181,7 +188,7 @@ impl Router {
         self.refuse(slot, &self.undecided());
     }
 
-    /// Counts a write whose outcome is unknown, and returns its error.
+    /// Counts a write whose outcome is unknown in the metrics, and returns the error that tells the client so.
     fn undecided(&self) -> Refusal {
         self.context.metrics.retries_undecided.add(1);
         let words = "no leader could tell whether an attempt of this write took effect; the write's outcome is not known";

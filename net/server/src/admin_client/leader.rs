@@ -20,8 +20,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the address of the system group's leader according to `known`, the description that the node at `node` has
-/// given.
+/// Returns the address of the system group's leader according to `known`, which is the node's description of itself and
+/// of its cluster. `node` is the address of that node.
 pub fn system_leader(
     node: SocketAddr,
     known: &NodeDescription,

@@ -149,10 +149,11 @@ impl Catalog {
         Ok(BackupReply { backups: infos, ..BackupReply::default() })
     }
 
-    /// Sets `defect` in the info of each backup that has missing or corrupt objects in the archive. A backup's manifest
-    /// proves only that all its chunks were once stored and read back. An operator who copies a backup's objects back
-    /// into the archive may have copied the manifest before the chunks. If the object store is too slow for the check,
-    /// the manifest is trusted.
+    /// Sets `defect` in the info of each backup that has missing or corrupt objects in the archive. A backup consists
+    /// of data objects (*chunks*) and a manifest. The manifest proves only that all chunks were once stored and read
+    /// back, not that they are present now. For example, an operator who copies a backup's objects back into the
+    /// archive may have copied the manifest before the chunks. If the object store is too slow for the check, the
+    /// manifest is trusted.
     async fn note_missing_objects(&self, backups: &[Backup], infos: &mut [BackupInfo]) {
         let check = async |(backup, info): (&Backup, &mut BackupInfo)| {
             if let Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) =
@@ -172,9 +173,9 @@ impl Catalog {
         self.live(name).await?.ok_or_else(missing)
     }
 
-    /// Returns the table's newest *window*: an unbroken period to any time of which the table can be restored. Earlier
-    /// windows are left out, because DynamoDB promises that every second from `EarliestRestorableDateTime` to
-    /// `LatestRestorableDateTime` is restorable.
+    /// Returns the table's newest *window*. A window is a period without gaps, such that the table can be restored to
+    /// any time in it. Earlier windows are left out, because DynamoDB promises that every second from
+    /// `EarliestRestorableDateTime` to `LatestRestorableDateTime` is restorable.
     async fn window(&self, name: &str) -> Result<BackupReply> {
         let timeline =
             self.archive.timeline(self.existing(name).await?.key).await.map_err(of_archive)?;

@@ -27,7 +27,7 @@ pub struct Source {
     pub name: String,
     /// The table's cluster and id.
     pub key: TableKey,
-    /// The point in time to restore.
+    /// The point in time to restore, in microseconds since 1970.
     pub time_micros: u64,
     /// The backup's id, if the source is a backup.
     pub backup: Option<String>,
@@ -59,16 +59,17 @@ impl Source {
         }
     }
 
-    /// Returns the archive objects from which the items are rebuilt. The first call stores this list with the job, so
-    /// that every later attempt of the job reads the same objects. See [`Work::pinned`].
+    /// Returns the list of archive objects from which the source's items are rebuilt. The first call stores this list
+    /// in the archive, in the folder of the job `work`, so that every later attempt of the job reads the same objects.
+    /// See [`Work::pinned`].
     pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
         let name = format!("recipe-{}", self.time_micros);
         work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_job)
     }
 
-    /// Downloads the archive objects that are needed to rebuild the source's items. A complete backup's chunks are the
-    /// exception: they are read later, with the items. Meanwhile, `show` is called regularly with the number of bytes
-    /// downloaded so far.
+    /// Downloads the archive objects that are needed to rebuild the source's items, and returns a `Replay` that yields
+    /// those items. During the download, `show` is called regularly with the number of bytes downloaded so far. If the
+    /// source is a complete backup, its data objects are not downloaded here, but later, as the items are read.
     pub async fn replay(&self, archive: &Archive, mut show: impl FnMut(u64)) -> Result<Replay> {
         let mut replay = std::pin::pin!(async {
             match self.find_backup(archive).await?.filter(Backup::is_complete) {
@@ -106,7 +107,8 @@ pub struct Found {
     pub source: Source,
     /// The source table's definition.
     pub table: ArchivedTable,
-    /// The size of the items. It is exact only for a complete backup.
+    /// The estimated total size of the items, in bytes. It is exact only if the source is a backup that has been
+    /// completely written.
     pub estimated_bytes: u64,
 }
 
@@ -117,7 +119,8 @@ pub struct Catalog {
     /// A client of the cluster that owns the archive, and the id under which the archive stores that cluster. With
     /// None, the search covers all clusters in the archive.
     pub own: Option<(SystemClient, ClusterId)>,
-    /// Restricts the search to this cluster.
+    /// The only cluster whose folder in the archive is searched. With None, the field `own` decides which clusters are
+    /// searched.
     pub only: Option<ClusterId>,
 }
 
@@ -150,9 +153,10 @@ impl Catalog {
         let table = self.table(folder, name, id, time_micros).await?;
         if let Some(time_micros) = time_micros {
             // Reject a time in a *skipped period*: a period that the table's timestamps have jumped over, because a
-            // wrong clock put them into the future. If the requested time is in the future, check the current time too.
-            // A current time in a skipped period means that the timestamps are still ahead of the clock. The last
-            // second of timestamps may then hold days of writes.
+            // wrong clock put them into the future. The writes of that period have later timestamps, so the restore
+            // would silently lack them. If the requested time is in the future, check the current time too. A current
+            // time in a skipped period means that the timestamps are still ahead of the clock. The last second of
+            // timestamps may then hold days of writes.
             for micros in [time_micros, time_micros.min(self.archive.runtime().now_micros())] {
                 let folder = self.archive.table_folder(table.key);
                 folder.check_time_of_day(micros).await.map_err(of_archive)?;
@@ -160,7 +164,8 @@ impl Catalog {
         }
         let mut archive = self.archive.clone();
         // For a restore to the latest time, also use the cluster's own record of what it has archived. The newest
-        // objects may have vanished from the archive without the archive's maintenance having noticed yet.
+        // objects may have vanished from the archive, and the archive's background checks may not have noticed yet. The
+        // cluster's record reveals such a loss, so that the restore does not silently use an older time.
         if let Some((cluster, id)) =
             self.own.as_ref().filter(|it| it.1 == table.key.cluster && time_micros.is_none())
         {
@@ -225,8 +230,8 @@ impl Catalog {
         BackupError::new(BackupFault::NoTable, message)
     }
 
-    /// Deletes a backup. If this catalog belongs to a cluster, the call waits only `DELETE_WAIT` for the deletion of
-    /// the backup's chunks. The archive's maintenance deletes any chunks that remain.
+    /// Deletes a backup. If this catalog has a client of the cluster (`own`), the call waits only `DELETE_WAIT` for the
+    /// deletion of the backup's data objects. The archive's background maintenance deletes any objects that remain.
     pub(super) async fn delete(&self, backup: &Backup) -> Result<()> {
         let (archive, cluster) = (&self.archive, backup.table.key.cluster);
         archive.backups_of(cluster).forget(&backup.id).await.map_err(of_archive)?;
@@ -238,9 +243,10 @@ impl Catalog {
         timeout(&**archive.runtime(), DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
     }
 
-    /// Places a *hold* on a live table, which protects the table from deletion while the backup or export `id` needs
-    /// it. The caller must already have stored that job's record. The job is accepted only if this call succeeds, so
-    /// that an accepted job never loses its table (**Rule (accepted backups)**).
+    /// Places a *hold* on a table of the cluster, which protects the table from deletion while the backup or export
+    /// with this `id` needs it. The caller must already have stored the record of that backup or export. The caller
+    /// accepts the backup or export only if this call succeeds, so that an accepted one never loses its table
+    /// (**Rule (accepted backups)**).
     pub(super) async fn hold(&self, table: &ArchivedTable, holder: Holder, id: &str) -> Result<()> {
         let (cluster, own) = self.own.as_ref().expect("the table is live");
         if cluster.shards(*own).hold(table.key.id, holder, id).await.map_err(of_archive)? {
@@ -287,8 +293,8 @@ fn existed(table: &ArchivedTable, time_micros: Option<u64>) -> bool {
 /// chosen only if it still exists or is the only one. An ambiguous choice is an error.
 fn choose(tables: Vec<ArchivedTable>, time_micros: Option<u64>) -> Result<ArchivedTable> {
     let candidates: Vec<_> = tables.iter().filter(|table| existed(table, time_micros)).collect();
-    // If no table existed at the requested time, choose the oldest table. The restore then fails with that table's
-    // restorable period, which explains the error best.
+    // If no table existed at the requested time, choose the oldest table. The restore then fails with an error that
+    // names the period to which that table can be restored, which is the most helpful message.
     let last = candidates.last().copied().unwrap_or(&tables[0]);
     let is_one_cluster = candidates.iter().all(|table| table.key.cluster == last.key.cluster);
     let is_meant = time_micros.is_some() || last.deleted_micros.is_none() || candidates.len() == 1;

@@ -15,8 +15,8 @@ impl Catalog {
         cluster.archive_state().await
     }
 
-    /// The archive folders that the cluster used earlier, newest first. The cluster left each of them at a fork of its
-    /// history.
+    /// Returns the archive folders that the cluster used earlier, newest first. The cluster left each folder at a
+    /// *fork*: a point from which another cluster, such as a copy of this one, may have continued with the same data.
     pub(super) async fn ancestors(&self) -> Result<Vec<Ancestor>> {
         Ok(self.state().await?.archive.map_or(Vec::new(), |archive| archive.ancestors))
     }
@@ -65,9 +65,10 @@ impl Catalog {
         Ok(found)
     }
 
-    /// Fails if the archive's data for `source` may still be wrong or incomplete. That happens when another history
-    /// has written to this cluster's folder, and the cluster has not yet moved to a new folder. For a restore to the
-    /// latest time (`is_latest`), it also happens when a deleted table's last writes are not archived yet.
+    /// Fails if the archive's data for `source` may still be wrong or incomplete. That happens when another cluster
+    /// with the same origin, such as a copy of this one, has written to this cluster's folder, and this cluster has not
+    /// yet moved to a new folder. For a restore to the latest time (`is_latest`), it also happens when a deleted
+    /// table's last writes are not archived yet.
     pub(super) async fn check_current(&self, source: &Source, is_latest: bool) -> Result<()> {
         let key = source.key;
         let listed = self.archive.folder(key.cluster).claims().await.map_err(of_archive)?;
@@ -91,8 +92,10 @@ impl Catalog {
         Err(BackupError::new(BackupFault::Unavailable, message))
     }
 
-    /// Fails if the backup is in a folder that this cluster has left at a fork, because another cluster may still rely
-    /// on that backup. The deletion is allowed once an operator has adopted the folder with `forebay archive adopt`.
+    /// Fails if the backup is in an archive folder that this cluster has left at a *fork*, where another cluster, such
+    /// as a copy of this one, may have continued with the same data. That other cluster may still rely on the backup.
+    /// The deletion is allowed once an operator has confirmed with `forebay archive adopt` that no other cluster needs
+    /// the folder.
     pub(super) async fn check_deletable(&self, backup: &Backup) -> Result<()> {
         let folder = backup.table.key.cluster;
         if self.cluster_id().is_none_or(|own| own == folder)
@@ -110,9 +113,9 @@ impl Catalog {
     }
 }
 
-/// Whether the backup belongs to this cluster. `ancestors` are the archive folders that the cluster has left at forks
-/// of its history. A backup in such a folder belongs to this cluster only if it is restorable and was created before
-/// the fork.
+/// Whether the backup belongs to this cluster. `ancestors` are the archive folders that the cluster has left at
+/// *forks*, where another cluster, such as a copy of this one, may have continued with the same data. A backup in such
+/// a folder belongs to this cluster only if it is restorable and was created before the fork.
 pub(super) fn is_own(ancestors: &[Ancestor], backup: &Backup) -> bool {
     let ancestor = ancestors.iter().find(|it| it.cluster_id == backup.table.key.cluster.0);
     ancestor

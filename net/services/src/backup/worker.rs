@@ -21,9 +21,9 @@ use super::{Access, Catalog, Result, SystemClient, of_archive, time};
 use crate::archiver::{BACKUPS_PER_ROUND, claiming, copy_backup, may_resume_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
-/// How long a backup's first attempt waits until the archive has the table's writes up to the backup's time. A table
-/// that is excluded from the archive must first be copied there in full, which can take much longer. The wait therefore
-/// doubles with each attempt.
+/// How long a backup's first attempt waits until the archive has the table's writes up to the backup's time. The wait
+/// doubles with each further attempt, because some backups need much longer: a table that is excluded from the archive
+/// must first be copied to the archive in full.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
 const DOUBLINGS_MAX: u32 = 8;
 /// The scheduler budget for backups that are waiting for the archive to catch up. It is separate from the budget of
@@ -176,8 +176,8 @@ impl Worker {
         }
     }
 
-    /// Resumes the unfinished backups that this worker does not know yet. Another node may have begun them, or this
-    /// node during an earlier leadership. Returns the number of all backups, finished or not.
+    /// Resumes the unfinished backups that this worker does not know yet. Such a backup was begun by another node, or
+    /// by this node when it led the system group earlier. Returns the number of all backups, finished or not.
     async fn resume_backups(&self) -> Result<usize> {
         let (catalog, shards) = (self.catalog()?, self.cluster.shards(self.id));
         let ancestors = catalog.ancestors().await?;
@@ -226,9 +226,9 @@ impl Worker {
         Ok(count)
     }
 
-    /// Releases stale *holds*. A hold protects a table from deletion while a backup or an export needs it, and is stale
-    /// if that job has ended without releasing it. A job's record is stored before its hold, so a hold without a record
-    /// is stale too.
+    /// Releases stale *holds*. A hold protects a table from deletion while a backup or an export needs the table. A
+    /// hold is stale if its backup or export has ended without releasing it. A backup or an export always stores its
+    /// own record before it places its hold, so a hold without such a record is stale too.
     async fn release_stale_holds(&self) -> Result<()> {
         let (archive, shards) = (self.catalog()?.archive, self.cluster.shards(self.id));
         for Hold { id, holder, .. } in shards.holds().await.map_err(of_archive)? {

@@ -10,7 +10,8 @@
 //!             ▲────────────────── the next Read acknowledges ────────────────────────┘
 //! ```
 //!
-//! A partition has at most one batch in flight for each consumer, which keeps a stream in order.
+//! For each consumer, at most one batch of a partition's records is in flight. A stream therefore receives each
+//! partition's records in order.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,20 +35,21 @@ use crate::streams;
 
 /// The most partitions whose records one round of delivery reads.
 const SOURCES_MAX: usize = 1_024;
-/// How long a round of delivery *lingers* (delays the next round, so that more records accumulate). The delay is this
-/// time multiplied by the number of partitions that had records in the round, minus one. A round does not linger if any
-/// partition has a backlog. Without lingering, writes that are spread over many partitions would be sent one per
-/// request.
+/// The delay that each further partition adds between two rounds of delivery. A lane *lingers* (delays its next round)
+/// so that more records accumulate. If n partitions had records in a round, the delay is n − 1 times this value. A lane
+/// does not linger while any partition has more records to read. Without lingering, writes that are spread over many
+/// partitions would be sent one per request.
 const LINGER: Duration = Duration::from_millis(3);
 const LINGER_MAX: Duration = Duration::from_millis(300);
-/// Two rates, in records per second. Below the first rate, a lane starts its next round without delay. From the second
-/// rate on, it applies the full delay (see `LINGER`). The few writes of a single user's action are thus delivered at
-/// once.
+/// Two rates, in records per second, that scale the delay between two rounds of delivery (see `LINGER`). Below the
+/// first rate there is no delay, so the few writes of a single user's action are delivered at once. From the second
+/// rate on, the full delay applies.
 const LINGER_RATES: (f64, f64) = (16.0, 64.0);
-/// How long a lane's measured rate of records is remembered after its last record.
+/// How long the measured rate of one consumer's records is remembered after that consumer's last record.
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
-/// How long a lane waits for a round's rows to be stored in a stream table or a local index. After this time, the lane
-/// starts its next round concurrently, so that one slow partition does not hold up the others.
+/// How long a lane (the task that delivers to one consumer) waits for a round's rows to be stored in a stream table or
+/// a local index. After this time, the lane starts its next round concurrently, so that one slow partition does not
+/// hold up the others.
 const PATIENCE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 
@@ -63,13 +65,14 @@ struct Source {
     /// The position and the timestamp of the last record that was delivered. The next read sends them to the partition
     /// as an acknowledgement. None if nothing has been delivered yet.
     delivered: Option<(u64, u64)>,
-    /// Whether the last delivery was the pump's first, or its target throttled it or had no leader. See
-    /// [`LogRead::was_impeded`].
+    /// Whether the last delivery was slow for a reason other than the rate of clients' writes. That is the case if it
+    /// was this source's first delivery, or if a request was throttled, was redirected or failed. The partition then
+    /// does not take the lag as a sign that clients write too fast. See [`LogRead::was_impeded`].
     was_impeded: bool,
     /// The number of consecutive failures.
     failures: u32,
-    /// Whether this partition's rows may have caused a round to fail. They are then sent in separate requests, so that
-    /// they cannot make other partitions' deliveries fail again.
+    /// Whether this partition's rows may have caused a round of delivery to fail. If so, its rows are sent in requests
+    /// of their own, so that they cannot make other partitions' deliveries fail again.
     is_suspect: bool,
 }
 
@@ -102,8 +105,9 @@ impl Batch {
         })
     }
 
-    /// For the first batch of a split's child: the parent's group id, and the position up to which the parent's records
-    /// must be delivered before this batch. None for any other batch.
+    /// If this is the first batch of a partition that a split has created, returns the group id of the parent
+    /// partition, and a position in the parent's change log. The parent's records up to that position must be delivered
+    /// before this batch. Returns None for any other batch.
     fn parent(&self) -> Option<(u64, u64)> {
         self.records().find_map(|record| streams::rows::note_of(&record).after)
     }
@@ -111,8 +115,8 @@ impl Batch {
 
 enum Task {
     Lane(LaneKey),
-    /// Writes the batches' rows to the tables of their indexes or stream, and then notifies the `Inbox`, on which the
-    /// lane may be waiting.
+    /// Writes the batches' rows to the tables of their indexes or stream. Afterwards notifies the `Inbox`, on which the
+    /// task that has read the batches may be waiting.
     Store(Vec<Batch>, Rc<Inbox>),
     Retry(Source),
 }
@@ -138,8 +142,9 @@ pub(super) struct Deliveries<'a> {
     /// if `wake` was called for the entry since its last read began, so that new records may be waiting.
     active: RefCell<BTreeMap<(u64, Consumer), bool>>,
     lanes: RefCell<BTreeMap<LaneKey, VecDeque<Source>>>,
-    /// For each lane (one consumer of one table): the number of its records in about the last second, and the time of
-    /// the latest ones. An entry stays after its lane has run out of work and ended.
+    /// For each lane (the task that delivers one table's records to one consumer): the number of records that it has
+    /// read in about the last second, and the time of its latest round with records. An entry stays after its lane has
+    /// run out of work and ended.
     rates: RefCell<BTreeMap<LaneKey, (f64, Duration)>>,
     spawned: RefCell<Vec<Task>>,
     signal: Inbox,
@@ -261,8 +266,9 @@ impl<'a> Deliveries<'a> {
         let done = Rc::<Inbox>::default();
         self.spawn(Task::Store(together, Rc::clone(&done)));
         match consumer {
-            // For a global index, wait for this round without a timeout. Every base partition writes to all of the
-            // index's partitions, so a concurrent round would only send more requests to the same slow partition.
+            // For a global index, wait without a timeout until this round's rows are stored. Every partition of the
+            // base table writes to all of the index's partitions, so a concurrent round would only send more requests
+            // to the same slow partition.
             Consumer::Index(_) => done.changed().await,
             _ => _ = timeout(runtime, PATIENCE, done.changed()).await,
         }
@@ -285,9 +291,9 @@ impl<'a> Deliveries<'a> {
         ((*rate - low) / (high - low)).clamp(0.0, 1.0)
     }
 
-    /// Reads the change records of these sources, whose partitions are all led by `shard`. Returns the batches of
-    /// records, and true if more records could be read right away. A source that yields no batch is deactivated if it
-    /// has no records, queued again if it has unread ones, and retried later if its read failed.
+    /// Reads the change records of `sources`, whose partitions are all led by `shard`. Returns the batches of records,
+    /// and true if more records could be read right away. A source that yields no batch is handled here. It is
+    /// deactivated if it has no records, queued again if it has unread records, and retried later if its read failed.
     async fn read(
         &self,
         shard: SocketAddr,
@@ -432,16 +438,17 @@ impl<'a> Deliveries<'a> {
     /// `ClusterError::Stale`.
     async fn check_parent(&self, batch @ Batch { source, partition, .. }: &Batch) -> Result<()> {
         let Some((parent, position)) = batch.parent() else { return Ok(()) };
-        // Accept a report about the parent only if the parent's key range in it ends at or before the child's first
-        // key, which shows that the reporter knows of the split. A deposed leader that does not know of the split does
-        // not know the parent's undelivered records either.
+        // The child asks all shards how far the parent's records are delivered. A deposed leader of the parent may
+        // respond too. If that leader does not know of the split, it does not know the parent's last undelivered
+        // records either. So accept a response only if it shows the split: the parent's key range must end at or before
+        // the child's first key.
         let is_parent = |it: &Partition| {
             it.group == parent && it.end.as_ref().is_some_and(|end| *end <= partition.first)
         };
         let found =
             self.client.survey(&[partition.table], |found| found.iter().any(is_parent)).await;
-        // If the parent is gone and other partitions cover all keys, a recovery has replaced the parent. Its
-        // undelivered records are lost, so the child need not wait for them.
+        // If no shard leads the parent, and other partitions cover all keys, then a recovery after data loss has
+        // replaced the parent. The parent's undelivered records are lost, so the child need not wait for them.
         let current =
             found.iter().filter(|it| it.group == partition.group || !it.contains(&partition.first));
         if found.iter().all(|it| it.group != parent) && cover_all(current) {

@@ -44,7 +44,8 @@ const FORGET_PAUSE: Duration = Duration::from_secs(10);
 /// The timing and memory settings of a [`Pump`].
 #[derive(Clone, Copy, Debug)]
 pub struct PumpOptions {
-    /// The minimum pause between two TTL sweeps of a partition. A sweep is a pass that deletes the expired items.
+    /// The minimum pause between two TTL sweeps of a partition. A sweep scans the partition, and deletes the expired
+    /// items.
     pub ttl_pause: Duration,
     /// The minimum time between two deliveries to a global index under load. The rows that accumulate in this time
     /// share requests and WAL writes.
@@ -52,9 +53,9 @@ pub struct PumpOptions {
     /// The bytes of memory in which one shard's backfills sort their rows. A backfill builds a new index from a
     /// partition's existing items.
     pub backfill_bytes: u64,
-    /// The maximum size of the temporary file in which a backfill sorts one batch (a *run*) of index rows. If the
-    /// partition's leader changes, the new leader repeats the unfinished run. With 0, backfills sort only in memory,
-    /// and start no thread.
+    /// The maximum size of the temporary file in which a backfill sorts one batch of index rows. A backfill builds a
+    /// new index from a partition's existing items. If the partition's leader changes, the new leader repeats the
+    /// unfinished batch. With 0, backfills sort only in memory, and start no thread.
     pub backfill_scratch_bytes: u64,
 }
 
@@ -72,7 +73,8 @@ impl Default for PumpOptions {
 /// A pump's view of the partitions that it serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PumpStats {
-    /// The base tables, by name.
+    /// The statistics of each base table, ordered by name. A base table is a table that clients write to, as opposed to
+    /// the internal table of an index or a stream.
     pub tables: Vec<TableStats>,
     /// A current failure, if there is one.
     pub last_error: Option<String>,
@@ -84,7 +86,7 @@ pub struct PumpStats {
 pub struct TableStats {
     /// The table's name.
     pub name: String,
-    /// How long the oldest change has waited for the indexes and the stream.
+    /// How long the table's oldest undelivered change has been waiting for delivery to an index or the stream.
     pub lag_micros: u64,
     /// The size of the undelivered changes.
     pub backlog_bytes: u64,

@@ -22,7 +22,9 @@ pub(crate) fn index_row<'a>(
     Some((index.row_key(&config.hash_seed, key, item).ok()?, index.payload(&config.schema, item)))
 }
 
-/// Computes the rows of `index` for base table items that were read at `version`. Each row gets that version.
+/// Computes the rows of `index` for items that were read from the base table. `version` is the timestamp of the last
+/// change that the read has seen, and becomes the version of each row. An index keeps the row with the newest version,
+/// so later changes replace these rows.
 pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version: u64) -> Rows {
     let rows = items.iter().filter_map(|(key, item)| index_row(config, index, key, Some(item)));
     rows.map(|(key, payload)| (key, Row { version, payload: &payload }.to_bytes())).collect()

@@ -39,7 +39,8 @@ const ROWS_MAX: usize = 512;
 const ROWS_MIN: usize = 128;
 /// The approximate maximum size of the rows in one request.
 const BYTES_MAX: usize = 1 << 20;
-/// The consecutive failures after which an operation gives up, so that its caller reads the configuration again.
+/// The number of consecutive failures after which an operation gives up. The caller can then read the table's
+/// configuration again, which may have changed.
 const ATTEMPTS_MAX: u32 = 8;
 
 pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
@@ -54,7 +55,8 @@ type Routes = BTreeMap<(u64, Vec<u8>), Rc<Partition>>;
 /// A row that was read from a partition. If the row does not exist, `value` is empty.
 pub(crate) struct Fetched {
     pub(crate) value: Vec<u8>,
-    /// See [`ChangeReply::version`].
+    /// The timestamp of the last change that the partition had applied when the row was read. See
+    /// [`ChangeReply::version`].
     pub(crate) version: u64,
     pub(crate) partition: Rc<Partition>,
 }
@@ -90,9 +92,9 @@ impl Walk {
     }
 
     /// Advances the scan past `slice`, a page of rows that was read from `partition`. Returns the next position, or
-    /// None at the end of the table. Also removes two kinds of rows from the slice. Rows outside the partition can
-    /// occur while a split is proposed. Rows before the scan's position can occur if that split is then abandoned,
-    /// because the next slice begins too early.
+    /// None at the end of the table. Also removes two kinds of rows from `slice`. The first kind lies outside the key
+    /// range of `partition`, and can occur while a split is proposed. The second kind lies before the scan's position,
+    /// and can occur if that split is then abandoned, because the next page then begins too early.
     fn pass(self, partition: &Partition, slice: &mut ChangeReply) -> Option<Walk> {
         let last = slice.next.take();
         // The partition has split, and the half that responded no longer contains the scan's position. Discard the
@@ -185,8 +187,9 @@ impl Client {
         Ok((page.ok_or_else(|| CallError::unexpected(shard))?, reply))
     }
 
-    /// Sends a step of a transaction's recovery to a shard. If the shard responds with an error, the result has the
-    /// shard's error code. A failure without a code is reported as `LeadershipLost`.
+    /// Sends a shard one request of the protocol that completes or aborts an interrupted transaction. If the shard
+    /// responds with an error, the result has the shard's error code. A failure without a code is reported as
+    /// `LeadershipLost`, which means that the outcome is unknown.
     pub(crate) async fn transact(&self, shard: SocketAddr, request: TransactRequest) -> Response {
         let error = match self.call_shard(shard, Request::Transact(&request)).await {
             Ok(Reply::Transact(reply)) => return Ok(reply),
@@ -210,7 +213,8 @@ impl Client {
     }
 
     /// Lists the partitions of these tables that `shard` leads. If `tables` is empty, lists all partitions that the
-    /// shard leads and that have a change queue.
+    /// shard leads and that have a change queue (the part of the change log that indexes, streams and other regions
+    /// read).
     pub(crate) async fn list(&self, shard: SocketAddr, tables: Vec<u64>) -> Result<Vec<Partition>> {
         let listed = list_queues(tables, |request| self.call(shard, request)).await?;
         Ok(listed.into_iter().map(|it| Partition::new(shard, it)).collect())
@@ -280,8 +284,9 @@ impl Client {
             return Ok(known);
         }
         let found = self.survey(&[table], |found| found.iter().any(|it| it.contains(key))).await;
-        // A recovery can merge partitions. A cached route of an old partition that begins between the merged
-        // partition's first key and `key` would then be found instead of the new route, so remove such routes.
+        // A recovery after data loss can merge partitions. The cache looks up the last route that begins at or before
+        // `key`. An outdated route that begins between the merged partition's first key and `key` would therefore hide
+        // the new route, so remove such routes.
         if let Some(first) = found.iter().filter(|it| it.contains(key)).map(|it| &it.first).max() {
             let hiding = (table, first.clone())..=(table, key.to_vec());
             self.routes.borrow_mut().extract_if(hiding, |_, _| true).for_each(drop);
@@ -355,7 +360,8 @@ impl Client {
         Ok((reply, partition, next))
     }
 
-    /// Stores rows in a derived table in the given order: no row is stored before the rows that precede it in `rows`.
+    /// Stores rows in a derived table (the internal table of an index or a stream) in the given order: no row is stored
+    /// before the rows that precede it in `rows`.
     pub(crate) async fn apply_in_order(
         &self,
         table: u64,
@@ -408,10 +414,12 @@ impl Client {
         Ok(())
     }
 
-    /// Stores rows in a derived table, writing to the table's partitions concurrently.
+    /// Stores rows in a derived table (the internal table of an index or a stream), writing to the table's partitions
+    /// concurrently.
     pub(crate) async fn apply(&self, table: u64, mut rows: Rows) -> Result<()> {
-        // Sort by version, because `store` keeps only the last row of each key. The rows may be out of order: a split's
-        // parent may repeat old changes of a key in the same batch as its child's new ones.
+        // Sort by version, because `store` keeps only the last row of each key, and that row must be the newest. The
+        // rows may be out of order after a split: the parent partition may deliver old changes of a key again, in the
+        // same batch as the child's new changes.
         rows.sort_by_key(|(_, row)| Row::parse(row).map(|it| it.version));
         self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }

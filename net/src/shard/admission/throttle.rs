@@ -28,8 +28,9 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
 
-/// The key under which the text of a throttling error is cached. Its fields are the partition's group, the partition's
-/// epoch, the cause and the operation, whether the limit is an on-demand maximum, and the limit.
+/// The key under which the text of a throttling error is cached. Its fields are, in order: the partition's group; the
+/// partition's epoch, which each split increments; the cause and the operation, one byte each; whether the limit is an
+/// on-demand maximum; and the limit.
 pub(in crate::shard) type ReasonKey = (GroupId, Option<u64>, [u8; 2], bool, u64);
 
 impl Items {
@@ -64,17 +65,18 @@ impl Items {
         cost: &RequestCost,
     ) -> Result<(), Refusal> {
         let RequestCost { target: Target { table, group }, operation, needs_leader, .. } = *cost;
-        // If the request needs the leader and another replica leads, the handler redirects the request, so it is not
-        // charged. But if this replica is about to become the leader, the request waits here and is not checked again,
-        // so it is charged now.
+        // If the request needs the leader and another replica leads, the handler redirects the request, so the request
+        // is not charged. But if this replica is about to become the leader, the request waits on this shard instead. A
+        // waiting request does not pass throttling again, so it is charged now.
         let will_lead =
             || groups.leads(group) || groups.takes_over(group) || groups.expects_leader(group);
         if !self.metering.inspects_requests() || needs_leader && !will_lead() {
             return Ok(());
         }
-        // A router stamps each write with the leader term that it expects. If that is not the current term, the write
-        // is not executed: the handler only looks for an earlier attempt of it. So the write is not charged. If there
-        // was no earlier attempt, the router sends the write again.
+        // A router adds a *stamp* to each write: an id, and the term (period of leadership) in which the write may run.
+        // If that is not the current term, the handler does not execute the write, and only looks for the result of an
+        // earlier attempt. So the write is not charged. If there was no earlier attempt, the router sends the write
+        // again.
         if caller.is_stamped() && groups.replica(group).leader_term() != Some(self.stamp.term) {
             return Ok(());
         }

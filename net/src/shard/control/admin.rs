@@ -61,7 +61,8 @@ fn split_refusal(reason: &NotDivided) -> Rejected {
         _ => matches!(reason, NotDivided::NotHere | NotDivided::Damaged | NotDivided::NotNow(_)),
     };
     // The `Display` text of `NotSplit::Moving` says that the member is receiving a snapshot. But the error also occurs
-    // if the member is absent and a log replica temporarily replaces it. So use a message that covers both cases.
+    // if the member is absent, and a log replica (a member without data) temporarily replaces it. So use a message that
+    // covers both cases.
     let problem = match reason {
         NotDivided::NotNow(NotSplit::Moving { id }) => format!("member {id} has no current copy"),
         _ => reason.to_string(),
@@ -197,8 +198,8 @@ impl Control {
         if let Right::Node(denial) = right
             && !connections.is_node(caller.conn)
         {
-            // Earlier releases deny `Supersede` with an admin response instead of an error code, so this release does
-            // the same.
+            // `Supersede` tells a node that a recovery has replaced its cluster. Earlier releases deny that command
+            // with an admin response instead of an error code, so this release does the same.
             return match command {
                 AdminCommand::Supersede(_) => {
                     Ok(requests.answer_or_reject(caller, Err(denial.into())))
@@ -353,8 +354,8 @@ impl Control {
         })?;
         let known = lead.catalog.capacity(table);
         let partitions = known.map_or(0, |(_, partitions)| partitions);
-        // `enough` is the partition count against which the wanted capacity is checked. A standalone node splits its
-        // partitions as they are used, so the check must never fail there for lack of partitions.
+        // `enough` is the partition count that the check of the wanted capacity assumes. A standalone node splits its
+        // partitions as they are used, so on such a node the check must never fail for lack of partitions.
         let enough = if is_clustered { partitions } else { usize::MAX };
         let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
         if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =

@@ -36,7 +36,7 @@ const POLL_NANOS: u64 = Nanos::PER_SECOND;
 const CALL_NANOS: u64 = 9 * Nanos::PER_SECOND;
 const CALLS_MAX: usize = 256;
 /// The maximum size of a restore job as the system group stores it. The limit can be small, because a job holds little
-/// more than one item key.
+/// more than the key of the last loaded item.
 const JOB_BYTES_MAX: usize = 32 * 1024;
 
 /// A router's call that has no result yet.
@@ -85,8 +85,8 @@ impl Relay {
             return watch_at;
         }
         let mut answer_poll = |poll: Caller, call| {
-            // The response lists the unfinished restore jobs only as a hint, and assigns none. A worker takes a job by
-            // storing it with the worker's own lease.
+            // The response lists the unfinished restore jobs only as a hint, and assigns none to the worker. To take a
+            // job, a worker writes its own lease into the stored job.
             let lead = system.leader().into_iter();
             let jobs = lead.flat_map(|lead| {
                 lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id))

@@ -7,13 +7,13 @@
 //!                           the table as ACTIVE: logged, chosen ─► response
 //! ```
 //!
-//! The system group's members are always on shard 0 of their nodes. In a cluster, its leader sends a
-//! [`TableStep`](forebay_core::message::peer::TableStep) to every shard that gets an initial member of one of the new
-//! table's groups.
+//! The system group's members are always on shard 0 of their nodes. When a table is created in a cluster, the system
+//! group's leader sends a [`TableStep`](forebay_core::message::peer::TableStep) to every shard that gets an initial
+//! member of one of the table's groups.
 //!
-//! Every step is idempotent. A new leader loads the group's items and continues, and a shard that
-//! has already done its part only confirms again. Each group stores its table's description in its
-//! own shard's catalog, so item requests depend on no other shard.
+//! Every step of a table's creation is idempotent. A new leader of the system group loads that group's items, and
+//! continues the creation. A shard that has already created its members only confirms again. Each of the table's groups
+//! stores the table's description on its own shard, so requests for items depend on no other shard.
 
 use std::ops::Bound;
 
@@ -73,8 +73,9 @@ pub(in crate::shard) struct System {
     pub(super) writing_nodes: Option<Topology>,
     /// How long a node may be unreachable before its replicas are replaced.
     pub(in crate::shard) replace_after_nanos: u64,
-    /// How long log replicas temporarily replace an absent node's replicas before its data is rebuilt elsewhere. With
-    /// None, groups do not wait for the node. See [`Shard::set_rebuild_after`](crate::shard::Shard::set_rebuild_after).
+    /// How long log replicas (members that vote but have no data) temporarily replace an absent node's replicas. After
+    /// this time, the node's data is rebuilt on other nodes. With None, groups do not wait for the node to return. See
+    /// [`Shard::set_rebuild_after`](crate::shard::Shard::set_rebuild_after).
     pub(in crate::shard) rebuild_after_nanos: Option<u64>,
     /// Whether replicas and leaders are rebalanced automatically.
     pub(in crate::shard) balances: bool,
@@ -139,7 +140,8 @@ impl System {
             balances: self.balances,
             unix_millis_at_zero: groups.context.unix_millis_at_zero,
         };
-        // Advance the seed, so that the next term generates different ids.
+        // Advance the seed, so that the state machine generates different ids the next time that this shard becomes the
+        // leader.
         self.random_seed = self.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
         let mut lead = SystemState::new(begin);
         lead.placement.hasten(self.haste);
@@ -217,7 +219,8 @@ impl System {
         }
         let Some(group) = self.group else { return Err(groups.no_system_member()) };
         groups.readable(group)?;
-        // Propose this turn's decisions before any response reveals them.
+        // Propose the writes that the state machine has queued in this turn, so that no response reveals a change that
+        // is not even proposed.
         self.propose_writes(groups, requests);
         let behind = self.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.leader_mut() else {
@@ -292,8 +295,8 @@ impl System {
             RangeEnd::Stopped => {}
             RangeEnd::Exhausted => {
                 self.is_read = true;
-                // Start to match the loaded tables with their partitions at once. With few tables, loading then
-                // finishes in this turn.
+                // All items are read. Start at once to match the loaded tables with their partitions, so that a cluster
+                // with few tables finishes loading in this turn.
                 return lead.join_loaded(now).map(drop);
             }
         }
@@ -353,8 +356,9 @@ impl Control {
         payload: &[u8],
     ) -> Option<()> {
         let description = read_description(payload)?;
-        // After a split, only the group's lineage (its split history) has the current key range and epoch. The stored
-        // table description still shows the partition before the split.
+        // After a split, only the group's lineage (its split history) has the current key range and epoch. The epoch is
+        // a counter that each split increments. The stored table description still shows the partition as it was before
+        // the split.
         let (range, epoch) = match groups.store.groups.lineage(group) {
             Some(lineage) => (lineage.range().clone(), lineage.epoch()),
             None => {
@@ -427,9 +431,10 @@ impl Control {
         let from = groups.me();
         for order in orders {
             let (to, message) = match order {
-                // **Rule (identity).** `Order::Found` tells a shard to create the initial members of a new table's
-                // groups. Do not send it without the leader's lease: another leader may already have placed those
-                // members on other shards. The state machine repeats the order later.
+                // **Rule (identity).** A member that has lost its data must never vote again under its old id.
+                // `Order::Found` tells a shard to create the initial, empty members of a new table's groups. Do not
+                // send it without the leader's lease: another leader may already have placed those members on other
+                // shards. The state machine repeats the order later.
                 Order::Found { .. } if self.system.has_lapsed(groups, now) => continue,
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));

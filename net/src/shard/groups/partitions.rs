@@ -18,10 +18,11 @@ use crate::partition::{Agenda, Blocked, ItemWrite, Log, Mark, Partition, Propose
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::Proposal;
 
-/// The most partitions whose timers of one kind (trim or sweep) run in one turn.
+/// The most partitions whose timers of one kind run in one turn. One kind trims the change log, and the other checks
+/// for expired rows.
 const TIMERS_AT_ONCE: usize = 64;
 
-/// The partitions that this shard leads and has loaded. A partition stays loaded until its term of leadership ends.
+/// The partitions that this shard leads and has loaded. A partition stays loaded until this shard stops leading it.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Partitions {
     loaded: IdMap<GroupOrdinal, Partition>,
@@ -55,7 +56,9 @@ impl Partitions {
         all.filter(|(_, locks)| locks.is_used())
     }
 
-    /// The number of partitions that need the service that delivers their change queues.
+    /// The number of loaded partitions that need the pump, the service that delivers changes to indexes, streams and
+    /// other regions. These are the partitions that have a configured change queue, or wait for its configuration after
+    /// a split.
     pub(in crate::shard) fn queue_count(&self) -> usize {
         let phases = self.loaded.values().map(|it| &it.changes.phase);
         phases.filter(|it| matches!(it, QueuePhase::Heir | QueuePhase::Running(_))).count()
@@ -105,8 +108,9 @@ impl Groups {
         is_braked
     }
 
-    /// Proposes a write that the change log does not record: a reserved row, or an item of the system group. Returns
-    /// the write's log position, or None if the write cannot be proposed now and must be tried again later.
+    /// Proposes a write that the change log does not record: an item of the system group, or a reserved row (a row that
+    /// is not an item, such as a lock). Returns the write's log position, or None if the write cannot be proposed now
+    /// and must be tried again later.
     pub(in crate::shard) fn propose_row(
         &mut self,
         group: GroupOrdinal,
@@ -120,9 +124,9 @@ impl Groups {
         }
     }
 
-    /// Follows up on a partition's `Blocked` result with the steps that need the whole shard. For `NotLeading`, it
-    /// redirects the request, or lets it wait for a new leader. For a full disk, it lets all loaded partitions free
-    /// space. Returns the final reason why the request is blocked.
+    /// Handles the parts of a partition's `Blocked` result that need access to the whole shard. For `NotLeading`, this
+    /// function redirects the request, or lets it wait for a new leader. For a full disk, it lets all loaded partitions
+    /// free space. Returns the final reason why the request is blocked.
     #[cold]
     pub(in crate::shard) fn on_blocked(
         &mut self,
@@ -161,8 +165,9 @@ impl Groups {
         proposed
     }
 
-    /// Whether the group's writes must go through a `Partition`. They must if the group has reserved rows, inherits
-    /// some from a split, or may have some in flight.
+    /// Whether the group's writes must go through a `Partition`. They must if the group has reserved rows (rows that
+    /// are not items, such as locks and cursors), inherits such rows from a split, or may have proposed some that are
+    /// not applied yet.
     #[inline(always)]
     pub(in crate::shard) fn needs_partition(&self, group: GroupOrdinal) -> bool {
         self.store.may_have_records(group)
@@ -175,7 +180,8 @@ impl Groups {
         self.partitions.get(&self.store, group)
     }
 
-    /// The group's queue, if it is loaded and has a configuration.
+    /// The group's change queue, which is the part of its change log that indexes, the stream and other regions read.
+    /// None unless the queue is loaded and has a configuration.
     #[inline]
     pub(in crate::shard) fn queue(&self, group: GroupOrdinal) -> Option<&Queue> {
         self.partition(group)?.changes.queue()

@@ -24,7 +24,8 @@ struct LocalPartition {
     range: KeyRange,
     epoch: u64,
     group: GroupOrdinal,
-    /// The partition's epoch in the published table description; 0 if this shard has not learned it yet.
+    /// The partition's epoch (a counter that each split increments) in the table description that clients can fetch. It
+    /// is 0 if this shard has not learned that epoch yet.
     described: u64,
 }
 
@@ -100,8 +101,10 @@ impl Table {
 
     /// Finds the group that serves `position`, and its key range, if the group is on this shard.
     ///
-    /// **Rule (the key decides).** A client that sends an old partition epoch has an outdated table description. Once a
-    /// newer description is published, the client is told to fetch it, even if this shard serves the key.
+    /// **Rule (the key decides).** A shard serves a request only if the key is in a range that the shard serves at that
+    /// moment. The client's `epoch`, a counter that each split increments, is an additional check, which 0 disables. If
+    /// the published table description has a newer epoch, the client is told to fetch that description, even if this
+    /// shard serves the key.
     #[inline(always)]
     pub(in crate::shard) fn partition_at(
         &self,
@@ -176,7 +179,8 @@ pub(in crate::shard) struct Tables {
     /// the shard knows its address in a cluster.
     publisher: Option<Arc<Publisher>>,
     unpublished: VecDeque<Change>,
-    /// The groups that may have left this shard since the [journal](super::watch) of change queues was last updated.
+    /// The groups that may have left this shard since the [journal](super::watch) was last updated. The journal tells
+    /// the pump which partitions have changed.
     pub(super) withdrawn: BTreeSet<GroupOrdinal>,
 }
 
@@ -274,8 +278,8 @@ impl Tables {
         if std::mem::replace(&mut table.is_retired, true) {
             return false;
         }
-        // Remove the partitions from the node's directory, which is the source of redirects. A client concludes that a
-        // table is gone only if no node redirects it.
+        // Remove the partitions from the directory that this node's shards share, so that no shard redirects clients to
+        // them. A client concludes that a table is gone only if no node responds with a redirect.
         for group in Vec::from_iter(table.partitions.iter().map(|partition| partition.group)) {
             self.withdraw(group);
         }
@@ -328,8 +332,8 @@ impl Tables {
         partitions.iter_mut().find(|partition| partition.group == group)
     }
 
-    /// Records that the published table description now lists the group's partition with `epoch`. Clients that send an
-    /// older epoch are then told to fetch the description again.
+    /// Records that the published table description now lists the group's partition with `epoch`, a counter that each
+    /// split increments. Clients that send an older epoch are then told to fetch the description again.
     pub(in crate::shard) fn described(&mut self, group: GroupOrdinal, epoch: u64) {
         if let Some(partition) = self.partition_mut(group) {
             partition.described = partition.described.max(epoch);

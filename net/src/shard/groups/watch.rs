@@ -1,11 +1,13 @@
-//! A journal that lists which of the change queues led by this shard have changed. The delivery services (pumps) and
-//! the index coordinator poll the journal. An idle queue adds no entries.
+//! A journal that lists which of this shard's change queues have changed. A *change queue* is the part of a partition's
+//! change log that indexes, the stream and other regions read. The journal covers only the partitions that this shard
+//! leads. Two services poll it: the pump, which delivers the records, and the index coordinator, which configures the
+//! partitions for their tables' indexes and streams. An idle queue adds no entries.
 //!
-//! | event | readers learn |
+//! | event | what the journal reports, and when |
 //! |---|---|
-//! | a queue whose pump has read everything gets a new record | that there are records, at once |
-//! | this shard starts or stops leading a queue, or the queue is configured | its status, at once |
-//! | any other entry is applied, or a consumer lags | its status, within a second |
+//! | a queue gets a new record after the pump has read all earlier ones | that the queue has records, at once |
+//! | this shard starts or stops leading a queue's partition, or the queue is configured | its status, at once |
+//! | any other log entry is applied, or a consumer lags | the queue's status, within a second |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,11 +30,13 @@ pub(in crate::shard) enum News {
     Records(u64),
 }
 
-/// The tombstones that an index's partition has stored in this term, and is not yet allowed to purge.
+/// A summary of the tombstones that an index's partition has stored since this shard became its leader, and is not yet
+/// allowed to purge.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tombstones {
-    /// The estimated number of tombstones. It is inexact because a rise of the *floor*, the version below which
-    /// tombstones may be purged, usually frees only some of them.
+    /// The estimated number of tombstones. Tombstones may be purged if their version is below the index's *floor*. The
+    /// number is inexact because single versions are not tracked: when the floor rises without passing
+    /// `newest_version`, the count is just halved.
     count: u64,
     newest_version: u64,
     floor: u64,
@@ -99,7 +103,7 @@ impl Watch {
 }
 
 impl Groups {
-    /// Notifies the services that an entry of the group was applied.
+    /// Updates the journal that the pump and the index coordinator poll, after an entry of the group was applied.
     #[inline]
     pub(in crate::shard) fn notify_services(&mut self, group: GroupOrdinal) {
         if self.watch.listed.is_empty() {
@@ -121,8 +125,8 @@ impl Groups {
         }
     }
 
-    /// Whether the journal reports on the group. Two conditions must hold. The group's table is not deleted. And the
-    /// group's change queue is loaded on this shard, or waits for its parent's configuration after a split.
+    /// Whether the journal reports on the group. It does if the group's table is not deleted, and the group's change
+    /// queue is either loaded on this shard or waits for its parent's configuration after a split.
     pub(in crate::shard) fn is_followed(&self, group: GroupOrdinal) -> bool {
         self.tables.table_of(group).is_some()
             && !self.tables.is_retired(group)
@@ -164,9 +168,9 @@ impl Groups {
         }
     }
 
-    /// The stream partitions whose status must be reported because a disk here or at a peer is full. Empty if no disk
-    /// is full. The report lets the index coordinator delete disabled streams to free space, even if no client writes
-    /// to them.
+    /// Returns the partitions of stream tables that this shard leads, if a disk on this shard or on a peer is full.
+    /// Otherwise returns none. The status of these partitions is reported even if no client writes to them. The index
+    /// coordinator thus learns of the full disk, and can delete disabled streams to free space.
     fn full_streams(&self) -> Vec<GroupOrdinal> {
         if !self.store.pages.is_short_of_space(self.now)
             && !self.cluster().is_some_and(|it| it.members.full_disks.knows_full_peer())

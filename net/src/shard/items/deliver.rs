@@ -1,4 +1,6 @@
-//! Handlers that let the delivery services poll the shard's change queues, and read their records.
+//! Handlers that let the pump and the index coordinator poll this shard for changed partitions, and read the records of
+//! their change queues. A *change queue* is the part of a partition's change log that indexes, the stream and other
+//! regions read.
 
 use forebay_core::changes::Consumer;
 use forebay_core::changes::rows::queue_key;
@@ -26,8 +28,8 @@ use crate::shard::request::dispatch::Outcome;
 const FULL_READ_BYTES_MAX: usize = 4 << 10;
 /// Once a response has reached this size, the records of no further partition are added to it.
 const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
-/// The response size below which a read of records waits for uncached pages, instead of returning what it has. A
-/// backlog that is on disk is thus delivered in large batches too.
+/// The response size below which a read of change records waits for uncached B-tree pages, instead of returning the
+/// records that it has. Without this wait, a backlog that must be read from disk would be delivered in small batches.
 const COLD_BYTES_MIN: usize = 64 << 10;
 /// How long a response that is already large enough still waits for uncached pages, if they belong to a partition that
 /// has contributed few records. Without this wait, that partition's delivery would fall behind the others.
@@ -44,8 +46,9 @@ pub(in crate::shard) fn may_wait(groups: &Groups, caller: Caller) -> bool {
     groups.now.since(caller.arrived_at) < FOLLOW_NANOS && !groups.stopping
 }
 
-/// Reads a page of the journal of change queues, from `cursor` on. `visit` is called for each entry, with the entry's
-/// group, or None if the group has left this shard. It returns the number of bytes that it has added to the response.
+/// Reads a page of the journal that lists the changed queues, from `cursor` on. `visit` is called for each entry, with
+/// the entry's group, or with None if the group has left this shard. `visit` returns the number of bytes that it has
+/// added to the response.
 fn read_journal(
     groups: &mut Groups,
     cursor: JournalCursor,
@@ -95,9 +98,9 @@ pub(super) fn changed_tables(groups: &mut Groups, cursor: JournalCursor) -> Jour
     page
 }
 
-/// Reads the records for a [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read) into `reply`. Returns an
-/// uncached B-tree page if the response is too small, and the request should wait for that page. None means that the
-/// response can be sent.
+/// Reads the records for a [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read) into `reply`. Returns
+/// None if the response can be sent. If the response is still too small and more records are on an uncached B-tree
+/// page, returns that page, and the request should wait for it.
 pub(super) fn read_all(
     groups: &mut Groups,
     caller: Caller,
@@ -154,13 +157,13 @@ fn read_one(
     acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
     update_brake(groups, group, wanted, before);
     let (partition, log) = groups.loaded(group);
-    // If the consumer has all changes, return no records, even if records that only store the cursors follow its
-    // cursor. Delivering those would never end: the consumer's acknowledgement would move its cursor, and the leader
-    // would log the moved cursor in yet another record.
+    // If the consumer has all changes, return no records. Some records may still follow its cursor, but they only store
+    // the cursors' positions. Delivering them would never end: the consumer's acknowledgement would move its cursor,
+    // and the leader would log the moved cursor in yet another record.
     if partition.queue().behind().all(|it| it != wanted.consumer) {
         partition.is_watched = true;
-        // This reader still uses the one cursor that all consumers shared before an upgrade. Report the queue's status,
-        // from which the reader learns that each consumer now has its own cursor.
+        // The pump still reads with the one cursor that all indexes and the stream shared before cluster version 14.
+        // Report the queue's status, from which the pump learns that these consumers now have separate cursors.
         if wanted.consumer == Consumer::All && partition.queue().behind().next().is_some() {
             log.agenda.report_status(group);
         }

@@ -1,4 +1,6 @@
-//! Handlers for [requests about change queues and derived tables](ChangeRequest).
+//! Handlers for [requests about change queues and derived tables](ChangeRequest). A *change queue* is the part of a
+//! partition's change log that indexes, the stream and other regions read. A *derived table* is the internal table that
+//! stores an index or a stream.
 
 use forebay_core::changes::{Config, Consumer};
 use forebay_core::derived;
@@ -93,11 +95,12 @@ impl Items {
         let group = groups.running(id).filter(|it| groups.tables.table_of(*it).is_some());
         let group = group.ok_or_else(Refusal::not_here)?;
         let is_apply = matches!(request, Apply { .. } | Fill { .. });
-        // The response to `Sums` omits the queue's status. It travels to another region, and the status would be most
-        // of its size.
+        // `Sums` asks for the digests of some key ranges, to compare them with another region's. Its response omits the
+        // queue's status, because the response travels to that region, and the status would be most of its size.
         let is_sums =
             matches!(request, Global(it) if matches!(it.get(), ArchivedGlobalRequest::Sums { .. }));
-        // The responses to these requests depend on entries that may be in flight, so they wait until those are chosen.
+        // The responses to the following requests depend on entries that may not be chosen yet. Each such response
+        // waits until those entries are chosen.
         let is_durable = match request {
             Global(it) => matches!(it.get(), ArchivedGlobalRequest::Replicate { .. }),
             it => is_apply || matches!(it, Sweep { .. } | Configure(_)),
@@ -165,8 +168,9 @@ impl Items {
             ArchivedPartitionRequest::Check(json) => {
                 return super::check::serve(groups, group, json, reply);
             }
-            // **Rule (free space).** A tick is a record that only logs the time. On a full disk, no tick is logged
-            // while a consumer lags, because the tick's row could not be trimmed until that consumer has caught up.
+            // **Rule (free space).** The disk's reserve is kept for entries that lead to free space. A tick is a record
+            // that only logs the time. On a full disk, no tick is logged while a consumer lags, because the tick's row
+            // could not be trimmed until that consumer has caught up.
             ArchivedPartitionRequest::Tick
                 if groups.replica(group).lacks_space(0)
                     && groups.queue(group).is_some_and(|it| it.behind().next().is_some()) =>
@@ -281,8 +285,8 @@ pub(super) fn prefetch<'a>(
 }
 
 /// How long a partition with a full disk waits for an absent replica before it reports itself as full. The replica may
-/// return with free space, and the report is costly: it makes the index coordinator delete disabled streams. The time
-/// is longer than a reboot takes.
+/// return with free space, so the wait is longer than a reboot takes. A premature report would be costly: it makes the
+/// index coordinator delete disabled streams.
 const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
 
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
@@ -293,11 +297,12 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         status.tombstones = groups.watch.tombstones(group, queue.config());
         let stats = groups.store.groups.stats(group);
         status.size = Some((stats.items, stats.bytes));
-        // `final_position` promises that this region makes no write after that position in the queue. Omit it from the
-        // status while the partition has locks, because a prepared transaction may still commit.
+        // `final_position` is set while this region's replica of a global table is being removed. It promises that this
+        // region makes no write after that position in the change queue. Omit it from the status while the partition
+        // has locks, because a prepared transaction may still commit.
         status.final_position.take_if(|_| partition.locks.count() > 0);
-        // This flag makes the index coordinator delete disabled streams. So it is set only if full disks stop the
-        // group's writes, and not if one replica is full while a majority still has space.
+        // `is_disk_full` makes the index coordinator delete disabled streams to free space. So it is set only if full
+        // disks stop the group's writes, and not if one replica is full while a majority still has space.
         status.is_disk_full = groups.replica(group).is_disk_full()
             && groups
                 .cluster()
@@ -321,8 +326,8 @@ fn locate(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
     })
 }
 
-/// The version of rows that are read from the partition now: the timestamp of the change queue's last applied record.
-/// See [`ChangeReply::version`].
+/// Returns the version for rows that are read from the partition now: the timestamp of the change queue's last applied
+/// record. Every change that such rows lack has a later timestamp. See [`ChangeReply::version`].
 pub(super) fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, NotLogged> {
     groups.readable(group)?;
     let place = groups.store.change_log(group).place_at(u64::MAX)?;

@@ -1,7 +1,10 @@
-//! Recognises a [stamped write](forebay_core::retry) that was executed before, and repeats its response.
+//! Makes retried writes take effect once. A router attaches an id to a write, which makes it a [stamped
+//! write](forebay_core::retry). If a write with that id was executed before, the shard repeats the earlier response
+//! instead of executing the write again.
 //!
-//! The check runs every time that the write's handler runs, also after a wait. The check and the write's proposal
-//! therefore always happen in the same turn.
+//! The check for an earlier execution runs every time that the write's handler runs, also after a wait. The check and
+//! the write's proposal therefore always happen in the same turn, and no other attempt of the write can be proposed
+//! between them.
 
 use forebay_core::admission::Units;
 use forebay_core::digest::Digest;
@@ -51,9 +54,10 @@ impl Items {
         self.look_up(groups, requests, caller, group, select)
     }
 
-    /// Whether the write can be executed without a search for an earlier attempt, which is the usual case. Three
-    /// conditions must hold: the write is a first attempt, its stamp names the leader's current term, and no retry of
-    /// the write has overtaken it.
+    /// Whether the write can be executed without a search for an earlier attempt, which is the usual case. The write
+    /// must be a first attempt, and no retry of it may have arrived before it. Its stamp (the id and leader term that
+    /// the router has attached) must name the leader's current term. The active cluster version must also support write
+    /// ids.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
         let lacks =
@@ -66,9 +70,9 @@ impl Items {
             && lacks(&self.retries)
     }
 
-    /// Searches the applied and in-flight entries for an earlier attempt of the write. **Rule (lookup first).** The
-    /// search comes before the write is executed, so that a retry is not executed a second time. Returns None if the
-    /// write is to be executed, and otherwise the request's outcome.
+    /// Searches the applied and in-flight entries for an earlier attempt of the write. Returns None if the write is to
+    /// be executed, and otherwise the request's outcome. **Rule (lookup first).** This search must come before the
+    /// write is executed, so that a retry is not executed a second time.
     #[cold]
     fn look_up(
         &mut self,
@@ -79,8 +83,9 @@ impl Items {
         select: Select<'_>,
     ) -> Result<Option<Outcome>, Refusal> {
         let (attempt, key) = (self.stamp.attempt, self.key.as_bytes());
-        // Check the leadership before the cluster version. A follower that is cut off may not know that the upgrade is
-        // finished, and would wrongly reject the write as unsupported.
+        // Check the leadership before the cluster version. A follower that is cut off from its leader may not know that
+        // the cluster has been upgraded to a version with write ids. That follower would wrongly reject the write as
+        // unsupported.
         groups.readable_key(group, key)?;
         if !groups.replica(group).has_version(ClusterVersion::WRITE_IDS) {
             let words = "writes with ids require cluster version 16";
@@ -128,8 +133,9 @@ impl Items {
         Ok((self.stamp.term != term).then(|| respond_absent(requests, caller, absent)))
     }
 
-    /// Repeats the response of the earlier attempt that the retry record describes. Returns None if that response
-    /// returned attributes of an item that has changed since then, so that the response cannot be rebuilt.
+    /// Repeats the response of an earlier attempt of the write. `retry_record` is the summary of that response which
+    /// was logged with the earlier attempt. Returns None if the response cannot be rebuilt, because it returned
+    /// attributes of an item that has changed since then.
     fn repeat_response(
         &mut self,
         groups: &mut Groups,
@@ -156,7 +162,8 @@ impl Items {
             }
         };
         groups.context.metrics.retries_recognised.add(1);
-        // This response needs no lease, because an applied entry stays chosen whichever member leads.
+        // The repeated response is valid even if the leader's lease has expired. It describes an applied entry, and
+        // such an entry stays chosen whichever member leads.
         groups.has_checked_lease = false;
         let reply = WriteReply { attributes: attributes.as_deref() };
         requests.connections.answer(caller.consumed(retry_record.consumed()), &reply);
@@ -176,7 +183,8 @@ fn respond_absent(requests: &mut Requests, caller: Caller, absent: Absent) -> Ou
     requests.connections.reply_by(caller.conn, |out| {
         frame::append_payload(out, encoding, header, &envelope, |_| {})
     });
-    // The router reacts to this response by sending the write again, so the metrics count it as a redirect.
+    // This response tells the router that the leader has no record of the write. The router reacts by sending the write
+    // again, so the metrics count the response as a redirect.
     requests.count_refusal(caller, ErrorCode::NotLeader);
     Outcome::Done
 }

@@ -24,8 +24,8 @@ use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::scheduler::Class;
 
-/// The number of rows that a background batch may store although the shard has no spare capacity, once the batch has
-/// waited so long that it is overdue.
+/// The number of rows that a low-priority batch (`Class::Elastic`, such as an index backfill) may store although the
+/// shard has no spare capacity. The allowance applies only once the batch has waited so long that it is overdue.
 const OVERDUE_ROWS: usize = 32;
 /// How long a batch from another region may wait before it ends early with a partial result. The time is half of the
 /// sender's timeout. It is this long because ending early is costly: the rest of the batch has to cross the link
@@ -33,7 +33,7 @@ const OVERDUE_ROWS: usize = 32;
 const REMOTE_PATIENCE_NANOS: u64 = 10 * forebay_core::time::Nanos::PER_SECOND;
 
 /// The progress of a batch: how many of its first rows were proposed, or skipped as outdated. A change of leader may
-/// drop proposed rows, so the count is valid only in `term`.
+/// drop proposed rows, so the count is valid only during the period of leadership that `term` identifies.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::shard) struct StoredRows {
     count: usize,
@@ -88,8 +88,9 @@ impl Batch<'_> {
             match &mut result {
                 Ok(()) => at += 1,
                 Err(NotLogged::Later(Outcome::Fetch(page, _))) => {
-                    // Prefetch the pages of the following rows too. But if no row was stored since the last wait, wait
-                    // only for this row's page: the prefetched pages could evict it from the cache.
+                    // Prefetch the pages of the following rows too, and wait for the last of those pages. But if no row
+                    // was stored since the last wait, wait only for this row's page. Otherwise the prefetched pages
+                    // could evict this row's page from the cache, and the batch might make no progress.
                     *page = fetch(groups, at).filter(|_| at > first).unwrap_or(*page);
                 }
                 Err(_) => {}
@@ -112,7 +113,8 @@ impl Batch<'_> {
 }
 
 impl Items {
-    /// Stores a row of a derived table, unless the table already has a newer version of that row.
+    /// Stores a row of a *derived table*, which is an internal table that holds an index or streams. Does nothing if
+    /// the table already has the same or a newer version of that row.
     pub(super) fn apply_row(
         &mut self,
         groups: &mut Groups,

@@ -110,8 +110,8 @@ pub(in crate::shard) struct BatchProgress {
     consumed: Units,
     /// The log position of the last proposed write in each group.
     marks: Vec<Mark>,
-    /// Whether this shard serves any of the batch's keys. The next field, `elsewhere`, holds the redirect for the first
-    /// key that it does not serve.
+    /// Whether this shard serves any of the batch's keys that were handled so far. The next field, `elsewhere`, holds
+    /// the redirect for the first key that the shard does not serve.
     serves: bool,
     elsewhere: Option<Box<Refusal>>,
 }
@@ -153,14 +153,15 @@ impl BatchProgress {
     /// Returns the position to wait for first, and the waiting request, which holds the other positions.
     pub(in crate::shard) fn answer(mut self, groups: &Groups, caller: Caller) -> (Mark, Request) {
         if groups.is_clustered() {
-            // Replace `ShuttingDown` with `NotLeader`. Clients do not retry a batch's write that has failed with
-            // `ShuttingDown`, although the next leader could serve it.
+            // Replace `ShuttingDown` with `NotLeader`, so that the client retries those writes at the next leader.
+            // Clients do not retry a batch's write that has failed with `ShuttingDown`.
             let stopped =
                 self.outcomes.iter_mut().filter(|it| **it == ErrorCode::ShuttingDown as u16);
             stopped.for_each(|it| *it = ErrorCode::NotLeader as u16);
         }
-        // If the batch has proposed no write, `marks` is empty, and the default ticket lets the response go at once.
-        // That is safe because a BatchWrite reads no items, so its response cannot depend on other entries in flight.
+        // If the batch has proposed no write, `marks` is empty. The default `Ticket` is a WAL position that is always
+        // reached, so the response then waits for no log entry. That is safe because a BatchWrite has no conditions and
+        // returns no items, so its response cannot depend on other entries in flight.
         let BatchProgress { outcomes, mut marks, consumed, .. } = self;
         let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
         (first, Request { caller: caller.consumed(consumed), then: Then::Batch(outcomes, marks) })
@@ -174,10 +175,10 @@ impl BatchProgress {
     }
 }
 
-/// What a read has found out about the item with the key `self.key`. If the item exists, `self.old` holds a copy of it.
+/// The result of reading the current item of the key `Items::key`. If the item exists, `Items::old` holds a copy of it.
 struct CurrentItem {
     exists: bool,
-    /// Whether the state comes from an entry that is not chosen yet.
+    /// Whether the item's value, or its absence, comes from a log entry that is not chosen yet.
     in_flight: bool,
 }
 
@@ -399,8 +400,9 @@ impl Items {
             // Use the lenient `validate` here, because a restored item may nest deeper than a new item may.
             // `check_batch` has already applied the stricter limit to a client's batch.
             self.key_of(groups, table, operation, ItemRef::validate)?;
-            // Epoch 0 skips the check of the client's partition epoch. `check_batch` has made that check, and the epoch
-            // no longer matters once the batch has started.
+            // A client sends the partition's *epoch*, a number that rises with each split, so that the shard can detect
+            // an outdated table description. Passing 0 skips that check. `check_batch` has already made the check, and
+            // the epoch no longer matters once the batch has started.
             let located =
                 groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
             match located
@@ -422,8 +424,9 @@ impl Items {
             }
         }
         match batch.elsewhere.take().filter(|_| !batch.serves) {
-            // **Rule (waiting writes).** Redirect only if none of the keys is served here.
-            // Otherwise two shards could redirect the batch to each other forever.
+            // **Rule (waiting writes).** Redirect the batch as a whole only if this shard serves none of its keys.
+            // Otherwise each write gets its own outcome. If one foreign key were enough for a redirect, two shards that
+            // each serve some of the keys could redirect the batch to each other forever.
             Some(refusal) => Err(*refusal),
             None => {
                 let (mark, request) = batch.answer(groups, caller);
@@ -551,8 +554,8 @@ impl Items {
         let bytes = self.old.len();
         let steps = condition.as_ref().map_or(0, |condition| condition.work().steps(bytes));
         if !self.budget.take(pass_steps(bytes) + steps + update.steps(bytes)) {
-            // The turn's budget is too small for the evaluation, so the item is read again in a later turn. Copying it
-            // has still cost time, which is charged.
+            // The turn's CPU budget is too small for the evaluation, so the request continues in a later turn, and
+            // reads the item again then. Copying the item has already cost time, so charge the budget for the copy.
             self.budget.charge(pass_steps(bytes));
             return Ok(next_turn(groups, self.evaluation));
         }
@@ -613,7 +616,8 @@ impl Items {
         Outcome::Answer(groups.last_mark(group), Request { caller, then })
     }
 
-    /// Acknowledges a write that changes nothing, as soon as the state that it read is chosen.
+    /// Acknowledges a write that changes nothing. If the write has read its item from an entry that is not chosen yet
+    /// (`in_flight`), the response waits until that entry is chosen.
     fn answer_derived(
         &mut self,
         groups: &Groups,
@@ -663,7 +667,8 @@ impl Items {
         }
     }
 
-    /// Proposes a put or delete of `self.key`, and charges for it.
+    /// Proposes a put of `item` under `self.key`, or a delete if `item` is None. Returns the proposal, and the capacity
+    /// units that the write was charged.
     #[inline(always)]
     fn begin_write(
         &mut self,

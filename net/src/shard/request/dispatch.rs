@@ -56,7 +56,7 @@ pub(in crate::shard) enum Outcome {
     Fetch(PageRef, Option<Box<Progress>>),
     /// Run the request again from its saved progress when the wait ends.
     Wait(Wait, Option<Box<Progress>>),
-    /// Respond when the WAL or the group's log has reached this [`Mark`].
+    /// Send the response once the WAL or the group's log has reached the position that the [`Mark`] names.
     Answer(Mark, Request),
 }
 
@@ -93,7 +93,7 @@ impl Outcome {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "it waits in a box")]
 pub(in crate::shard) enum Progress {
-    /// The page that a Query or a Scan has built so far.
+    /// The page of results that a Query or a Scan has built so far.
     Page(PageBuilder),
     /// The items that a BatchGet has read so far.
     Gets(Gets),
@@ -105,7 +105,8 @@ pub(in crate::shard) enum Progress {
     /// A partly executed step of a transaction. The `Hold`, if any, reserves the step's keys, so that no other write
     /// changes their items until the step continues.
     Transact(Slices, Extents, Option<Hold>),
-    /// The rows that a delivery service's batch has stored so far.
+    /// The progress of a partly executed batch of rows for an index or a stream, or from another region: how many rows
+    /// the shard has proposed, or has skipped as outdated.
     Rows(StoredRows),
     /// The sender of a request that may get an audit record. It is saved because the connection may close while the
     /// request waits.
@@ -282,9 +283,10 @@ impl Shard {
             || caller.is_stamped() && !self.requests.connections.is_node(conn)
         {
             let words = compat::unsupported(kind, frame.message_version, "server");
-            // A *tag* is an envelope field that names the router's client, for the audit log and for access checks. An
-            // unsupported request with a tag gets `InvalidRequest` instead of `UnsupportedVersion`. After
-            // `UnsupportedVersion`, the router would repeat the request without the tag.
+            // A *tag* is an envelope field that names the client for which a router sends the request. The shard needs
+            // the tag for the audit log and for access checks. A router reacts to `UnsupportedVersion` by repeating the
+            // request without the tag. To prevent that, an unsupported request with a tag gets `InvalidRequest`
+            // instead.
             let code = tag.map_or(ErrorCode::UnsupportedVersion, |_| ErrorCode::InvalidRequest);
             return self.requests.refuse(caller, &Refusal::new(code, words));
         }
@@ -325,8 +327,9 @@ impl Shard {
             Kind::Put if wait.is_none() => {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
-            // Reject an unauthorized restore here, before it can wait for space. After a wait its connection may be
-            // closed, and the audit log would not know the sender.
+            // Reject an unauthorized restore request now, before it can be queued to wait for space. If it were
+            // rejected after a wait, its connection might be closed by then, and the audit log could not name the
+            // sender.
             Kind::Restore if !requests.connections.takes_commands(conn) => Err(not_an_operator()),
             _ if requests.recorder.watches(kind, frame.payload) => {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));
@@ -368,15 +371,16 @@ impl Shard {
             if self.suggests_split(wait) {
                 match target.or_else(|| self.items.target_of(&self.groups, caller, payload)) {
                     Some(target) => self.items.metering.admission.count_queued(target.group.0),
-                    // The request has no partition to count it for: it consumes no capacity, is invalid, or is for
-                    // another shard. It skips the queue, unless the scheduler is counting it among the writes in flight
-                    // (`is_timed`).
+                    // Queued requests are counted for each partition, as a sign that the partition may need a split.
+                    // This request has no partition to be counted for: it consumes no capacity, is invalid, or is for
+                    // another shard. Such a request skips the queue, unless the scheduler already counts it among the
+                    // writes in flight (`is_timed`).
                     None => is_exempt = !caller.is_timed,
                 }
             }
-            // The request waits if the queue has space, or if earlier requests wait in its own lane (the queue for its
-            // table and class). Otherwise only other lanes have filled the queue, and the request is served at once
-            // instead of being rejected.
+            // The request waits if the limits on waiting requests allow it, or if earlier requests wait in its own lane
+            // (the scheduler's queue for its table and class of request). If neither holds, other lanes alone have used
+            // up the limits. The request is then served at once instead of being rejected.
             let may_wait = self.requests.waiting.can_queue(wait, payload.len())
                 || self.requests.controller.has(lane);
             if may_wait && !is_exempt {
@@ -386,8 +390,8 @@ impl Shard {
         self.run(caller, Payload::Arrived(payload), None);
     }
 
-    /// Rejects any request if the shard is stopping, has failed, or has full queues. Capacity is
-    /// checked later, by `Items::throttle`.
+    /// Rejects a request of any kind if the shard is stopping, has failed, or has full queues. The throughput limits of
+    /// the table and the partition are checked later, by `Items::throttle`.
     fn admit(&self, kind: Kind) -> Result<(), Refusal> {
         if self.groups.stopping {
             return Err(Refusal::constant(ErrorCode::ShuttingDown, "the node is stopping"));
@@ -420,9 +424,9 @@ impl Shard {
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
-        // If other writes wait in this write's scheduler lane, queue it behind them, even if it has already waited for
-        // something else. Otherwise it could take store space that the scheduler would give to higher-priority writes
-        // (`Class::Owed`), or to another table.
+        // If other writes wait in this write's lane (the scheduler's queue for its table and class), queue this write
+        // behind them, even if it has already waited for something else. Otherwise this write could take store space
+        // that the scheduler would give to higher-priority writes (`Class::Owed`), or to another table.
         if !self.requests.controller.is_idle()
             && is_write(caller.kind)
             && caller.mode != Mode::Lookup
@@ -555,8 +559,8 @@ impl Shard {
                     feed::check_certificate(requests, caller)?;
                 }
                 let request = message::<ArchivedChangeRequest>(payload)?;
-                // A partition request is used in its serialized form, without deserializing it, because the handler of
-                // a batch of rows may run many times.
+                // Pass a request for a partition to its handler in serialized form. The request may be a batch of rows,
+                // whose handler runs again after each wait, and deserializing the batch every time would be wasteful.
                 if let ArchivedChangeRequest::Partition(group, request) = request {
                     let request = (GroupId(group.to_native()), request);
                     return items.change_partition(groups, requests, caller, request, progress);

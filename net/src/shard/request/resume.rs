@@ -31,12 +31,13 @@ use crate::shard::scheduler::controller::LOADER_WRITES;
 use crate::shard::scheduler::{Class, Lane};
 use crate::shard::{Caller, Shard};
 
-/// How often the requests that wait for change queues check their deadlines.
+/// How often the requests that wait for a change queue run again to check their deadlines. A *change queue* holds a
+/// partition's records of writes until the indexes, the stream and other regions have received them.
 const QUEUES_CHECK_NANOS: u64 = Nanos::PER_SECOND / 4;
 
-/// The time after which a Query or a Scan returns the items that it has so far, as a short page. Otherwise many Scans
-/// that share a shard would all time out, and none would finish. The limit is below the 2.5 s after which the Rust
-/// client repeats a read. For the DynamoDB API, a router joins the short pages.
+/// The time after which a Query or a Scan returns the items that it has so far, as a short page of results. Without
+/// this limit, many Scans that share a shard's CPU would all time out, and none would finish. The limit is below the
+/// 2.5 s after which the Rust client repeats a read. For clients of the DynamoDB API, a router joins the short pages.
 const PAGE_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 /// The most reads that may wait for space in their connections' outboxes. Further reads are rejected, because a
 /// connection with thousands of unanswered requests would stay paused forever.
@@ -65,8 +66,9 @@ impl Shard {
                 return self.suspend(wait, caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
-                // Page reads get priority if they are for a read request, or for a write to a table that is within its
-                // share of the write throughput. Any other table's write has to wait for the checkpoint's merge anyway.
+                // A page read gets priority if it is for a read request, or for a write to a table that is within its
+                // share of the shard's write throughput. A write to a table that exceeds its share would gain nothing
+                // from priority, because that write has to wait for the checkpoint anyway.
                 let (store, tables) = (&mut self.groups.store, &self.groups.tables);
                 let goes_first = is_read(caller.kind)
                     || caller.table != 0
@@ -128,8 +130,9 @@ impl Shard {
             && lane.class == Class::Client
             && progress.is_none()
             && let ahead = self.requests.controller.waiting_in(lane)
-            // A write that waits only for the CPU is not rejected here while its own lane is short. The limits that
-            // `may_stall_routed` checks are shared by all tables, so another table's backlog may have filled them.
+            // A write that waits only for the CPU is not rejected here while its own lane (the scheduler's queue for
+            // its table and class) is short. The limits that `may_stall_routed` checks are shared by all tables, so
+            // another table's backlog may have used them up.
             && (matches!(wait, Wait::Stalled(_)) || ahead >= LOADER_WRITES as usize)
             && !waiting.may_stall_routed(ahead)
             && self.requests.connections.is_router(caller.conn)
@@ -178,8 +181,8 @@ impl Shard {
             Some(Progress::Gets(gets)) if gets.is_started() && refusal.fence.is_none() => {
                 self.items.reply_gets(&mut self.requests, caller, gets)
             }
-            // **Rule (waiting writes).** The writes that were already proposed may take effect, so the batch cannot
-            // fail as a whole. Each write gets its own outcome.
+            // **Rule (waiting writes).** Each write of the batch gets its own outcome. An error for the whole batch
+            // would be wrong once some writes are proposed, because those writes may still take effect.
             Some(Progress::Writes(batch)) if batch.has_begun() || refusal.fence.is_none() => {
                 let (mark, request) = batch.cut_short(refusal.code).answer(&self.groups, caller);
                 self.wait(Wait::Chosen(mark), request);
@@ -235,8 +238,9 @@ impl Shard {
                 );
             }
             Then::Batch(outcomes, mut marks) => {
-                // The batch has written to several groups. Skip the log positions that were reached while it waited for
-                // this group, and wait for the next one.
+                // The batch may have written to several groups, and its wait for one of them has ended. `marks` holds
+                // the log positions in the other groups. Skip the positions that were reached meanwhile, and wait for
+                // the next one, if any is left.
                 while marks.pop_if(|mark| self.groups.is_settled(*mark)).is_some() {}
                 if let Some(next) = marks.pop() {
                     let then = Then::Batch(outcomes, marks);
@@ -244,8 +248,9 @@ impl Shard {
                 }
                 self.requests.connections.answer(caller, &BatchWriteReply { outcomes });
             }
-            // **Rule (fence).** The response depends on a key that a split is giving to the child. Reject the request
-            // instead, so that the client retries at the group that owns the key after the split.
+            // **Rule (fence).** Once a split is proposed, the parent group must not serve the keys that the split gives
+            // to the child group. This response depends on such a key. So reject the request instead of sending the
+            // response. The client then retries at the group that owns the key after the split.
             Then::Derived(derived)
                 if self.groups.replica(derived.group).is_fenced(&derived.key) =>
             {
@@ -281,8 +286,8 @@ impl Shard {
         let mut queue = self.requests.waiting.take(over);
         while let Some(request) = self.requests.waiting.next(&mut queue) {
             self.resume(request);
-            // A resumed control-plane step can queue another step whose log position is already reached. So look at the
-            // queue again.
+            // A step of the control plane that was just resumed can queue another step, whose log position may already
+            // be reached. So check the queue again before leaving the loop.
             if queue.is_empty() && matches!(over, Wait::Chosen(_)) {
                 queue = self.requests.waiting.take(over);
             }
@@ -296,7 +301,9 @@ impl Shard {
         self.arrived = arrived;
     }
 
-    /// Runs the requests that were waiting for a split which has finished or was abandoned. Returns the next deadline.
+    /// Runs the requests that were waiting for a split which has finished or was abandoned. Requests may also wait for
+    /// the first election in a split's child group. Returns the time at which the next such wait expires, or None if
+    /// there is none.
     pub(in crate::shard) fn resume_fenced(&mut self) -> Option<Nanos> {
         let overdue_at = self.groups.expire_first_elections();
         if self.requests.waiting.counts().fence == 0 {
@@ -320,8 +327,9 @@ impl Shard {
         overdue_at.filter(|_| self.requests.waiting.counts().fence > 0)
     }
 
-    /// Runs the requests that wait for change queues, if a queue has changed or their deadline may have passed. Returns
-    /// when to check again.
+    /// Runs the requests that wait for change queues, if a queue has changed or a request's deadline may have passed. A
+    /// *change queue* holds a partition's records of writes until the indexes, the stream and other regions have
+    /// received them. Returns when to check again, or None if no such request waits.
     pub(in crate::shard) fn resume_queue_waits(&mut self) -> Option<Nanos> {
         let (check_at, now) = (&mut self.groups.watch.check_at, self.groups.now);
         let is_due = std::mem::take(&mut self.groups.agenda.has_news)
@@ -361,7 +369,8 @@ impl Shard {
             let is_overdue = self.groups.now.since(caller.arrived_at) >= PAGE_NANOS_MAX
                 && matches!(progress.as_deref(), Some(Progress::Page(page)) if page.is_started());
             // End a read early if it has taken too long, if the shard is stopping, or if its client is not reading
-            // responses. In the last case, full-size responses would pile up in memory.
+            // responses. If the reads of such a client ran to their end, their full-size responses would pile up in
+            // memory.
             if is_read(caller.kind)
                 && (is_overdue
                     || self.groups.stopping

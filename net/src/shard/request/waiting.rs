@@ -36,8 +36,8 @@ use crate::shard::scheduler::{Class, Lane};
 
 /// The most requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
-/// The most requests that may wait in the scheduler's lanes for their share of the CPU or of a router's connection
-/// (`Wait::Share`).
+/// The most requests that may wait in the scheduler's queues for their table's share of the CPU, or of a connection to
+/// a router (`Wait::Share`).
 const SHARING_MAX: usize = 32_768;
 /// The most requests that may wait for splits to finish.
 const FENCED_MAX: usize = 2_048;
@@ -48,7 +48,7 @@ pub(super) const CHOSEN_MAX: usize = 65_536;
 /// The most bytes of payloads and partial responses that waiting requests may hold, over all connections. Together with
 /// unsent responses, this is most of a shard's fixed memory.
 pub(super) const HELD_BYTES_MAX: usize = 32 << 20;
-/// Payload copies up to this size come from the pool.
+/// The size in bytes up to which a copy of a payload uses a buffer from the pool of reusable buffers.
 const POOLED_BYTES_MAX: usize = 4 << 10;
 /// The most payload buffers that the pool keeps.
 const POOL_MAX: usize = 1_024;
@@ -56,8 +56,9 @@ const POOL_MAX: usize = 1_024;
 /// The event that a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::shard) enum Wait {
-    /// The scheduler's next choice of this lane (the queue for one table and class of request). Lanes take turns while
-    /// the shard's CPU is saturated, or while a router's connection has a backlog of responses.
+    /// The scheduler's next choice of this lane. A *lane* is the scheduler's queue for one table and class of request.
+    /// Lanes are served in rotation while the shard's CPU is saturated, or while a router's connection has a backlog of
+    /// responses.
     Share(Lane),
     /// A page from the disk.
     Page(PageId),
@@ -71,14 +72,16 @@ pub(in crate::shard) enum Wait {
     Fence(GroupOrdinal),
     /// Log entries to be chosen and applied.
     Chosen(Mark),
-    /// Space in this connection's outbox.
+    /// Space in this connection's outbox, the buffer of responses that are not sent yet.
     Outbox(ConnId),
     /// The end of this table's creation or deletion.
     Table(TableId),
-    /// New records in a change queue, or their delivery. The request also runs again after a while.
+    /// New records in a change queue, or the delivery of its records. A *change queue* holds a partition's records of
+    /// writes until the indexes, the stream and other regions have received them. The request also runs again
+    /// periodically, to check its deadline.
     Queues,
-    /// The release of a transaction's lock, or the passing of a commit time that may be ahead of this node's clock. The
-    /// request also runs again after a while.
+    /// The release of a transaction's lock. This wait is also used until this node's clock has certainly passed a
+    /// transaction's commit time, which may come from a clock that is ahead. The request also runs again periodically.
     Locks,
     /// A later turn, because this turn's CPU budget is spent. The number is the id of the request's table.
     Turn(u64),
@@ -127,14 +130,17 @@ pub(in crate::shard) enum Then {
     /// A write is acknowledged with the capacity that it has consumed. The fields are the attributes to return, if any,
     /// each index's units as JSON, and the table's units.
     Indexed(Box<(Option<Vec<u8>>, String, Units)>),
-    /// A BatchWrite gets its response, with one outcome for each write. The marks are log positions in other groups,
-    /// which the response must also wait for.
+    /// A BatchWrite gets its response. The first field has one outcome for each write: 0, or an error code. The second
+    /// field has the log positions in other groups that the response must still wait for.
     Batch(Vec<u16>, Vec<Mark>),
-    /// A response is sent that had to wait because it depends on another request's write, which was not chosen yet.
+    /// A delayed response is sent. The response had to wait because it depends on another request's write, which was
+    /// not chosen yet.
     Derived(Box<Derived>),
-    /// The archiver gets this response to its command about a change feed.
+    /// The archiver gets this response to its command about a *change feed*, which is a partition's change log as the
+    /// archive reads it.
     Feed(Box<FeedReply>),
-    /// A service gets this response to its request about a change queue.
+    /// A background service gets this response to its request about a *change queue*, which is a partition's change log
+    /// as the indexes, the stream and other regions read it.
     Change(Box<ChangeReply>),
     /// A transaction's coordinator gets this response to its step.
     Transact(Box<(TransactReply, StepIndexUnits)>),
@@ -152,12 +158,12 @@ pub(in crate::shard) enum Then {
 pub(in crate::shard) struct Derived {
     pub(in crate::shard) group: GroupOrdinal,
     pub(in crate::shard) key: Box<[u8]>,
-    /// The error to send. `None` means success: the write changes nothing.
+    /// The error to send. `None` means that the request succeeds, as a write that changes nothing.
     pub(in crate::shard) refusal: Option<Refusal>,
 }
 
 impl Then {
-    /// The memory that the waiting request holds.
+    /// The bytes of memory that the waiting request holds.
     #[inline]
     fn bytes(&self) -> usize {
         match self {
@@ -264,8 +270,8 @@ struct Queues {
     /// The requests that wait for slots to be chosen, indexed by group.
     slots: Vec<Queue>,
     others: HashMap<Wait, Queue>,
-    /// The tables that have a queue for [`Wait::Turn`], in the order in which they are served. A listed table's queue
-    /// may be empty.
+    /// The ids of the tables that have a queue for [`Wait::Turn`], in the round-robin order in which they are served. A
+    /// table's queue may be empty although the table is still in this list.
     turns: VecDeque<u64>,
 }
 
@@ -313,7 +319,8 @@ impl Waiting {
         self.queues.others.keys().filter(|wait| matches!(wait, Wait::Page(_))).count()
     }
 
-    /// Applies `pick` to each event that has a queue in `others`. Returns the values that are not None, sorted.
+    /// Applies `pick` to each awaited event, except the `Wait::Chosen` events, whose queues are not in the `others`
+    /// map. Returns the results that are not None, sorted.
     pub(super) fn awaited<T: Ord>(&self, pick: impl Fn(Wait) -> Option<T>) -> Vec<T> {
         let mut found: Vec<T> = self.queues.others.keys().copied().filter_map(pick).collect();
         found.sort_unstable();
@@ -339,9 +346,10 @@ impl Waiting {
         self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
     }
 
-    /// Whether one more write from a router may wait, given that `ahead` requests already wait in its scheduler lane.
-    /// The first write of a lane always may. Further writes may use only a part of the limits on the number and the
-    /// memory of waiting requests. The rest is reserved for other tables, and for the results of reads.
+    /// Whether one more write from a router may wait, given that `ahead` requests already wait in its lane (the
+    /// scheduler's queue for its table and class). The first write of a lane may always wait. Further writes may use
+    /// only a part of the limits on the number and the memory of waiting requests. The rest of those limits is reserved
+    /// for other tables, and for the results of reads.
     pub(super) fn may_stall_routed(&self, ahead: usize) -> bool {
         let Counts { space, held_bytes, .. } = self.counts;
         ahead == 0 || space.max(ahead) < STALLED_MAX / 2 && held_bytes < HELD_BYTES_MAX / 8 * 3
@@ -359,7 +367,8 @@ impl Waiting {
             Wait::Fence(_) => {
                 counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX
             }
-            // These waits need no limit here, because the shard stops taking new requests before they grow too large.
+            // These kinds of wait need no limit here, because the shard stops taking new requests before their queues
+            // grow too large.
             Wait::Chosen(_) | Wait::Outbox(_) | Wait::Table(_) => true,
         }
     }
@@ -454,7 +463,7 @@ impl Waiting {
         due
     }
 
-    /// Removes the first request of a detached queue.
+    /// Removes the first request of a queue that `take` has detached.
     #[inline(always)]
     pub(in crate::shard) fn next(&mut self, queue: &mut Queue) -> Option<Request> {
         queue.len = queue.len.checked_sub(1)?;
@@ -467,7 +476,8 @@ impl Waiting {
         Some(request)
     }
 
-    /// Reattaches the rest of a detached queue, behind the requests that were queued again.
+    /// Puts `rest`, the remainder of a queue that `take` has detached, back into the queue for `wait`. Its requests go
+    /// behind any requests that have joined that queue meanwhile.
     #[inline]
     fn put_back(&mut self, wait: Wait, rest: Queue) {
         if rest.len > 0 {

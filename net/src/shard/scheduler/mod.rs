@@ -13,13 +13,15 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`controller`] | the state machine that orders and refuses |
-//! | [`run`] | connects it to the shard |
-//! | [`elastic`] | limits background work to the slack, and a minimum |
+//! | [`controller`] | the state machine that orders the waiting requests, and decides which writes to refuse |
+//! | [`run`] | connects the controller to the shard: queues requests, and runs or refuses them as it decides |
+//! | [`elastic`] | limits background writes to the shard's spare capacity, plus a guaranteed minimum |
 //!
-//! The scheduler does not handle the entries that followers append, the system group's writes, or trims of change logs.
+//! The scheduler does not handle the entries that followers append, the system group's writes, or the deletion of
+//! delivered records from change logs.
 //!
-//! **Rule (refused writes).** A write is refused only before it has had any effect.
+//! **Rule (refused writes).** The scheduler refuses a write only before that write has had any effect. A client can
+//! therefore safely repeat a refused write.
 
 pub(super) mod controller;
 pub(super) mod elastic;
@@ -40,18 +42,19 @@ use crate::shard::request::dispatch::{message, table_named};
 /// The classes of requests. The scheduler keeps a separate queue (lane) for each class and table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Class {
-    /// Writes that the shard owes because of writes that it has already acknowledged: rows of indexes and streams,
-    /// commits, aborts, cursors and the archive's bookkeeping records.
+    /// Follow-up work for writes that the shard has already acknowledged. This class has the highest priority, and
+    /// includes rows of indexes and streams, transactions' commits and aborts, updates of change log cursors, and the
+    /// archive's bookkeeping records.
     Owed,
     /// Background writes: backfills, restores, imports and sweeps of expired rows. While clients' writes wait, this
     /// class gets only a guaranteed minimum rate.
     Elastic,
-    /// Clients' writes, and those of other regions.
+    /// Clients' writes, and the writes that other regions of a global table replicate to this region.
     Client,
     /// Reads.
     Read,
-    /// Reads that wait until a router has read the earlier responses on its connection. The number is that connection's
-    /// slot.
+    /// Reads that wait until a router has read the earlier responses on its connection. The number identifies that
+    /// connection: it is the `slot` field of its `ConnId`.
     Replies(u32),
 }
 
@@ -120,7 +123,8 @@ impl Class {
 impl Lane {
     #[inline]
     pub(super) fn of(groups: &Groups, caller: Caller, payload: &[u8]) -> Lane {
-        // A service's request names a group, and a client's names a table.
+        // Find the request's tenant: the table, together with its indexes and streams, that the request counts against.
+        // A background service's request names a group, whereas a client's request names a table.
         let tenant = match group_named(caller.kind, payload) {
             Some(id) => {
                 groups.running(id).map_or_else(Tenant::default, |it| groups.store.groups.tenant(it))
@@ -136,7 +140,7 @@ impl Lane {
     }
 }
 
-/// The group that a service's request is for.
+/// The group that a background service's request addresses. None if the request names no group.
 #[inline]
 fn group_named(kind: Kind, payload: &[u8]) -> Option<GroupId> {
     let id = match kind {

@@ -46,8 +46,8 @@ impl Archive {
         self.replay_recipe(&timeline.recipe(time_micros)?).await
     }
 
-    /// Like [`Archive::replay`], for a `recipe` that is already chosen. A recipe names the snapshot and the records
-    /// that give the table's items at one time.
+    /// Like [`Archive::replay`], but the caller supplies the `recipe`. A *recipe* names the snapshot and the archived
+    /// records that together give the table's items at one time.
     pub async fn replay_recipe(&self, recipe: &Recipe) -> Result<Replay, Error> {
         let (source, _) = Source::scan(self, recipe).await?;
         let mut items = source.items(&[]).await?;
@@ -55,8 +55,9 @@ impl Archive {
         Ok(Replay { totals: items.plain_totals, source })
     }
 
-    /// Streams the recipe's values whose keys follow `after`, in the form in which replicas store them. For a global
-    /// table, that form includes versions and tombstones.
+    /// Streams the values that `recipe` describes, starting after the key `after`. A *recipe* names the snapshot and
+    /// the archived records that together give the table's items at one time. The values come in the form in which
+    /// replicas store them. For a global table, that form includes versions and tombstones.
     pub async fn stored_items(&self, recipe: &Recipe, after: &[u8]) -> Result<Items, Error> {
         Source::scan(self, recipe).await?.0.items(after).await
     }
@@ -137,8 +138,9 @@ impl Source {
 pub struct Items {
     snapshot: Reader,
     writes: Merger,
-    /// The key ranges, each with the digest of its items that were read so far. The digest covers the items as of the
-    /// slot at which the range's live replica computed its own digest, so that the two can be compared.
+    /// The key ranges, each with a running digest of the items read from it so far. A replica in the cluster may have
+    /// reported its own digest of the range at some slot. The running digest then covers the items as of that slot, so
+    /// that the two digests can be compared.
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
     batch_bytes: usize,
@@ -249,7 +251,8 @@ impl Items {
         self.snapshot.taken
     }
 
-    /// The digest that each key range's live replica should have reported. It is valid once all items are read.
+    /// For each key range, the digest that the range's replica in the cluster should have reported, according to the
+    /// archive. The digests are valid only once all items are read.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
         self.pieces.iter().map(|(_, digest)| *digest)
     }

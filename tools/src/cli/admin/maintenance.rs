@@ -14,8 +14,9 @@ use super::cluster_changes::find;
 use super::drain::cluster_around;
 use crate::cli::connection::Connection;
 
-/// The longest maintenance period that may be announced. The absent node's groups have only two storage replicas during
-/// the period, so a mistyped duration must not leave them like that for months.
+/// The longest maintenance period that may be announced, in seconds. The absent node's replicas are not rebuilt
+/// elsewhere during the period, so its groups have only two replicas with data. The limit keeps a mistyped duration
+/// from leaving the groups in that state for months.
 const SECONDS_MAX: u32 = 7 * 86_400;
 
 /// Parses the duration given to `--for` into seconds. The text must include a unit.

@@ -59,8 +59,8 @@ pub(crate) struct Args {
 pub(crate) fn run(
     Args { table, to, skip, skip_keys, here, moment, connection, .. }: &Args,
 ) -> Result<(), Failure> {
-    // If the operator has chosen one of two archived histories with `--history`, this process runs the restore itself,
-    // because the nodes do not know that choice.
+    // After a recovery, the archive can hold two conflicting histories, and the operator picks one with `--history`.
+    // The nodes do not know that choice, so this process must then run the restore itself.
     let here = &(*here || moment.history.choice().is_some());
     match table.as_ref().zip(to.as_ref()) {
         Some((table, to)) => block_on(restore(table, to, *here, moment, connection)),
@@ -96,7 +96,8 @@ async fn restore(
                 after.unwrap_or_default()
             ));
             compat::ensure_opens_without_ttl(&cluster, to).await?;
-            // Prefer the live table's definition for the note about TTL, because the archived definition may be older.
+            // Print a note if the source table has a TTL setting. Take the setting from the live source table if
+            // possible, because the archived definition may be older.
             let live = catalog
                 .live(table)
                 .await?
@@ -149,8 +150,8 @@ async fn restore(
         console::note(&format!("{} of {source} restored to {to}{verdict}", counted(items, "item")));
         return Ok(());
     }
-    // Open the reader before creating the table. If the archive lacks an object, the restore fails here, and leaves no
-    // table behind.
+    // Open the archive's reader before creating the table. If the archive lacks an object, the restore then fails at
+    // this point, and leaves no table behind.
     let reader = Reader::open(&access, source.clone(), reading_progress()).await?;
     let totals = reader.totals;
     if let Some(mut found) = found {

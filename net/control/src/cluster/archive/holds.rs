@@ -13,8 +13,8 @@ use crate::cluster::items::{HOLDS_KEY, json_item};
 use crate::cluster::{Archiving, Catalog, Context};
 
 /// The size up to which new holds may fill the system group's item that stores all holds. (A *hold* keeps a table from
-/// being deleted while a backup or an export needs it.) The rest of the item is reserved, because each hold grows when
-/// its `secured_micros` is set.
+/// being deleted while a backup or an export needs it.) The rest of the item's maximum size stays free, because the
+/// existing holds grow later, when their field `secured_micros` is set.
 const ADDED_BYTES_MAX: usize = 256 << 10;
 
 /// All holds, oldest first. A hold keeps a table from being deleted while a backup or an export needs it.
@@ -28,7 +28,8 @@ pub(crate) struct Holds {
 
 impl Archiving {
     /// Executes a command that lists, adds, secures or releases holds. A *hold* keeps a table from being deleted while
-    /// a backup or an export needs it. Returns the holds that the command lists or adds.
+    /// a backup or an export needs it. To *secure* a hold is to record that the archive has all the writes that the job
+    /// needs, so that the table may be deleted. Returns the holds that the command lists or adds.
     pub fn hold_command(
         &mut self,
         context: &mut Context,
@@ -51,9 +52,10 @@ impl Archiving {
                 }
                 with_id(&all, Some(&hold.id))
             }
-            // Securing a hold means that its job no longer needs the table. Before `GUARDED_DELETION`, holds are not
-            // stored, so the next leader would not know that a hold was secured. The hold must therefore stay
-            // unsecured, and keep blocking the table's deletion.
+            // Securing a hold means that its job no longer needs the table. Before the cluster version
+            // `GUARDED_DELETION`, holds are not stored, so the system group's next leader would not know that a hold
+            // was secured. At those versions this command is therefore ignored, and the hold keeps blocking the table's
+            // deletion.
             HoldCommand::Secure { id: Some(_), .. }
                 if context.check_version(ClusterVersion::GUARDED_DELETION).is_err() =>
             {
@@ -86,8 +88,8 @@ impl Archiving {
     }
 
     /// Fails, with a message for the user, if deleting the active table would delete items that a backup or an export
-    /// needs. An archived table can always be deleted. Its partitions stay until the archive has their last writes, and
-    /// the archive then has what the job needs.
+    /// needs. A table whose writes are continuously archived can always be deleted. The partitions of such a table stay
+    /// until the archive has their last writes, so the backup or export can read everything from the archive.
     pub fn check_deletable(&self, catalog: &Catalog, id: TableId) -> Result<(), String> {
         let is_archived = catalog.settings(id).is_some_and(|it| it.is_archived())
             && catalog.table(id).is_some_and(|it| !is_internal_table(&it.name));

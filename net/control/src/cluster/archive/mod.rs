@@ -28,16 +28,20 @@ use crate::cluster::{Catalog, Context, SystemState, system_key};
 /// only by its id, and counts as [`UNCHANGED_BYTES`].
 const PAGE_BYTES: usize = 16 << 10;
 const UNCHANGED_BYTES: usize = 32;
-/// A margin for clock skew. A write that happened after an archive claim (see the module's documentation) may have a
-/// timestamp up to this much earlier than the claim's.
+/// A margin for clock skew, used when the cluster leaves an archive folder that a copy of the cluster may also use. The
+/// cluster then records up to which time the folder contains only its own writes. That time comes from a claim (see the
+/// module's documentation), minus this margin, because a write that happened after the claim may have an earlier
+/// timestamp.
 const STAMP_ERROR_MICROS: u64 = 2_000_000;
 /// The age at which an archiver's report is outdated. Archivers report every second.
 const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
-/// The most nodes whose data directory ids are stored in the system group's item about the archive. The limit keeps the
-/// item small, because the whole item is logged again each time that the cluster claims its archive folder.
+/// The most nodes whose data directory ids are stored in the system group's item `/archive`. Such an id changes when
+/// the node's files are copied, so the stored ids reveal a copy of the cluster. The limit keeps the item small, because
+/// the whole item is logged again with each claim (see the module's documentation).
 const DIRECTORIES_MAX: usize = 16;
-/// The most tables whose restorable times are stored. All the times must fit in one item of the system group.
+/// The most entries in the stored record of the times to which the archive can restore each table. A table has one or
+/// two entries. The limit exists because all entries must fit in one item of the system group.
 const ARCHIVED_MAX: usize = 10_000;
 
 /// The cluster's own record of what its archive contains. With this record, the cluster can notice if data vanishes
@@ -46,7 +50,8 @@ const ARCHIVED_MAX: usize = 10_000;
 pub struct Archived {
     /// The archive's URL, and the id of the cluster's folder in it.
     place: (String, [u8; 16]),
-    /// The tables' restorable times: see [`ArchiveState::archived`].
+    /// The first time to which the archive can restore each table, and also the last such time if the table's archiving
+    /// has ended: see [`ArchiveState::archived`].
     tables: BTreeMap<u64, u64>,
 }
 
@@ -63,7 +68,8 @@ pub struct Archiving {
     /// Whether the cluster is known to run on its original files, and not on a copy of them. Each new leader of the
     /// system group starts with false, until the nodes' reports have ruled out a copy.
     is_original: bool,
-    /// A random number that identifies this leader's term.
+    /// A random number that identifies the current leader's term, which is its uninterrupted period as the system
+    /// group's leader.
     token: u64,
     /// The number of times that a table was changed or deleted during this leader's term.
     changes: u64,
@@ -96,11 +102,12 @@ impl Archiving {
         self.stored.as_ref()
     }
 
-    /// Compares the data directory ids that the nodes have reported with the stored ids, to detect a cluster that runs
-    /// on copied files. **Rule (fork).** A copy must not write to the original's archive folder. So the cluster moves
-    /// to a new folder before its first claim, if a majority of the nodes has reported and all of those run on copied
-    /// files. If even one node has its original files, the cluster is the original, and the other nodes were only moved
-    /// or restored.
+    /// Detects a cluster that runs on a copy of another cluster's files. Each node reports the id of its data
+    /// directory, which changes when the files are copied, and this function compares the reported ids with the stored
+    /// ones. **Rule (fork).** A copy must not write to the original's archive folder. So if a majority of the nodes has
+    /// reported, and all of those run on copied files, the cluster switches to a new folder before it writes to the
+    /// archive. If even one node has its original files or runs with `--accept-copy`, the cluster counts as the
+    /// original, whose other nodes were only moved or restored.
     pub fn check_directories(
         &mut self,
         context: &mut Context,
@@ -140,8 +147,9 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Whether the leader has yet to rule out that the cluster runs on copied files. If so, the cluster does not claim
-    /// its archive folder for writing until [`Archiving::check_directories`] has decided.
+    /// Whether the system group's leader has yet to rule out that the cluster runs on a copy of another cluster's
+    /// files. While this is true, the cluster must not write to its archive folder, and waits for
+    /// [`Archiving::check_directories`] to decide.
     pub fn may_be_copy(&self) -> bool {
         !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
     }
@@ -164,8 +172,9 @@ impl Archiving {
     }
 
     /// Starts archiving with these settings, unless the cluster already archives to another URL. If the settings have a
-    /// shorter retention than the stored one, the stored retention stays: only `note_archiver` shortens it. A
-    /// standalone node's id serves as its cluster id.
+    /// shorter retention than the stored one, the stored retention stays: only `note_archiver` shortens it. `node_id`
+    /// is the node that has requested the start. On a standalone node, that id also serves as the cluster's id in the
+    /// archive.
     pub fn start(
         &mut self,
         context: &mut Context,
@@ -271,8 +280,9 @@ impl Archiving {
         self.archive().filter(|archive| archive.cluster_id == cluster_id).cloned()
     }
 
-    /// Moves the cluster to a new archive folder, unless the cluster has already left the folder `cluster_id`.
-    /// **Rule (fork).** A cluster and its copy must never write to the same folder.
+    /// Switches the cluster to a new archive folder, because a copy of the cluster may be using the folder `cluster_id`
+    /// too. Does nothing if the cluster has already left that folder. **Rule (fork).** A cluster and its copy must
+    /// never write to the same folder.
     pub fn fork(
         &mut self,
         context: &mut Context,
@@ -337,8 +347,10 @@ impl SystemState {
         }
     }
 
-    /// Records the report of a node's archiver. **Rule (archive drain).** The retention is shortened only when every
-    /// node has recently reported a shorter one. The longest reported retention then applies.
+    /// Records the report of a node's archiver, which is the service that writes to the archive. The report includes
+    /// the retention in the node's configuration: how long the archive keeps data. **Rule (archive drain).** The
+    /// archive must not give up data too early. So the stored retention is shortened only when every node has recently
+    /// reported a shorter one. The longest reported retention then applies.
     pub fn note_archiver(&mut self, report: ArchiverReport, now: Nanos) -> Result<(), String> {
         let sender = report.node_id;
         self.archiving.reports.insert(sender, (now, report));

@@ -9,8 +9,8 @@ use forebay_core::version::ClusterVersion;
 use crate::cluster::archive::protocol::StoredJob;
 use crate::cluster::{Catalog, Chosen, Context, Order, SystemState};
 
-/// The most tables that may be restored at a time, as in DynamoDB. The response to every node's poll lists all of these
-/// tables.
+/// The most tables that may be restored at a time, as in DynamoDB. Every node polls the system group's leader for
+/// restore jobs, and each response lists all tables that are being restored.
 pub const RESTORES_MAX: usize = 50;
 
 /// The name of an attribute in the table description that a shard stores with each of its members. The attribute means
@@ -24,8 +24,8 @@ pub fn mark_closed(description: Item, is_closed: bool) -> Item {
 
 impl Catalog {
     /// Whether the table's new members are created [`CLOSED`] to clients. That is the case while the table is being
-    /// restored, but only from a certain cluster version on. At older versions, the system group could get a leader
-    /// whose release cannot open the members again.
+    /// restored, from cluster version 13 on. At older cluster versions, a node with an older release could become the
+    /// system group's leader, and that release could not open the members again.
     pub fn closes_members(&self, context: &Context, id: TableId) -> bool {
         self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
     }
@@ -43,7 +43,8 @@ impl Catalog {
         self.closed.iter().copied().filter(|id| self.is_restoring(*id) && !self.is_retired(*id))
     }
 
-    /// The table's restore job and the revision of its settings. None unless the table is ACTIVE.
+    /// The table's restore job, if it has one, with the table's name and the revision of its settings. None if the
+    /// table does not exist, or is not ACTIVE.
     pub fn job(&self, id: TableId) -> Option<StoredJob> {
         let table = self.get(id).filter(|it| it.record.status == TableStatus::Active)?;
         let job = table.settings.restore.as_ref().and_then(|restore| restore.job.clone());
@@ -66,8 +67,8 @@ impl SystemState {
         let TableSettings { revision, features, feature_state, .. } = &mut table.settings;
         *revision += 1;
         if then.is_some() {
-            // Turn TTL off before the table opens. If release 9d1ece1 began the restore, the table has inherited its
-            // source's TTL setting, and expiry could delete the restored items.
+            // Turn TTL off before the table opens. If an older release (9d1ece1) began the restore, the table has
+            // inherited the TTL setting of the table that was backed up. Expiry could then delete the restored items.
             features.ttl_attribute = None;
             feature_state.follow(&Features::default(), features, now_micros);
         }

@@ -6,12 +6,13 @@
 //!             └─ partitions closed to clients ─► retired: the name is free ─► flushed ──► dropped
 //! ```
 //!
-//! A *retired* table is a deleted table that has given up its name, but whose partitions still exist. Its item is
-//! stored under [`retired_name`]. Its partitions serve only the archive's reads of their change logs. To *flush* a
-//! table is to archive its last writes. A table is dropped without a flush if a partition has lost its quorum, or if
-//! archiving ends. It is also dropped if the majority of a partition's replicas have full disks, unless a backup or an
-//! export still needs the table. A table that is already being dropped is retired too, while its [last
-//! holders](crate::cluster::tables::changes) (the shards that still have its members) have yet to confirm the drop.
+//! To *flush* a deleted table is to archive its last writes. A *retired* table is a deleted table that has given up its
+//! name, but whose partitions still exist. Its item in the system group is stored under [`retired_name`]. Its
+//! partitions serve only the archive's reads of their change logs. A table is dropped without a flush if a partition
+//! has lost its quorum, or if archiving ends. A table is also dropped without a flush if the majority of a partition's
+//! replicas have full disks, unless a backup or an export still needs the table. Retirement has a second use: it frees
+//! the name of a table that is already being dropped, while the table's [last holders](crate::cluster::tables::changes)
+//! (the shards that still have its members) have yet to confirm the drop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +29,10 @@ use crate::cluster::{Archiving, Catalog, Chosen, Context, Order, SystemState, no
 /// How long DeleteTable waits for the archive to get the table's last writes. The wait is well below the clients'
 /// default timeout of five seconds.
 const FLUSH_WAIT_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// The intervals at which the leader repeats its order to close a deleted table's partitions to clients. The first
-/// interval applies while DeleteTable waits, and the second after the table's name is free. The later orders reach
-/// shards that have restarted, and detect full disks.
+/// The two intervals at which the system group's leader repeats its order to close a deleted table's partitions to
+/// clients. The first interval applies while DeleteTable waits. The second applies after the table's name is free. The
+/// order is still repeated then, to reach shards that have restarted, and to learn from the responses whether the
+/// table's disks are full.
 const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 
 /// How long a deleted table may keep its space on full disks, while it waits for the archive to get its last writes.
@@ -50,14 +52,16 @@ pub(crate) struct Unflushed {
     pub due_at: Nanos,
     /// The shards whose members have logged that the table's partitions are closed to clients.
     closed: BTreeSet<Peer>,
-    /// The times of the first and the latest report in the current series of reports that the table's disks are full.
-    /// None if no such series has begun.
+    /// The times of the first and the latest report that a partition of the table has full disks. A gap of
+    /// `FULL_WAIT_NANOS` between two reports resets the first time. None if no report has arrived, or if the last wait
+    /// of that length has ended.
     full: Option<(Nanos, Nanos)>,
 }
 
 impl Archiving {
-    /// Records the time of a table's deletion in its settings. The archive cannot tell that time from the table's
-    /// change feeds, because they continue after the deletion.
+    /// Records the time of a table's deletion in the table's settings, for the archive. The archive cannot tell that
+    /// time from the change logs that it reads from the table's partitions, because those logs continue after the
+    /// deletion.
     pub fn date_deletion(
         &self,
         context: &Context,
@@ -80,7 +84,8 @@ impl Lingering {
     }
 
     /// Whether the table is deleted but its partitions may stay for a long time, because the archive or transactions
-    /// still need them. The lost members of such a table must be replaced.
+    /// still need them. The partitions must stay available during that time, so their lost members must still be
+    /// replaced.
     pub fn contains(&self, catalog: &Catalog, id: TableId) -> bool {
         catalog.is_retired(id) && self.unflushed.contains_key(&id)
             || self.home_drain.as_ref().is_some_and(|it| it.table == id)
@@ -164,8 +169,9 @@ impl SystemState {
         }
     }
 
-    /// Picks one deleted table that waits for the archive and whose timer is due, and orders its shards to close its
-    /// partitions to clients. If the wait cannot succeed, the table is dropped instead.
+    /// Picks one deleted table that waits for the archive and whose timer is due, and orders the table's shards to
+    /// close its partitions to clients. The table is dropped instead if archiving was stopped, if the cluster version
+    /// is too old for a longer wait, or if a partition has permanently lost its quorum.
     pub(crate) fn retire_one(&mut self, now: Nanos) {
         let (is_archiving, version) =
             (self.archiving.is_on(), self.context.check_version(ClusterVersion::COMPLETENESS));
@@ -201,8 +207,9 @@ impl SystemState {
         let open = holders().filter(|peer| !self.lingering.unflushed[&id].closed.contains(peer));
         let (nodes, open) =
             (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
-        // It is enough if all nodes but one have confirmed. Each group on the remaining node also has a member on
-        // another node. That member has confirmed that the log entry which closes the partition is chosen.
+        // The name can be freed once all nodes but one have confirmed. Each group with a member on the unconfirmed node
+        // also has a member on a node that has confirmed. That confirmation means that the log entry which closes the
+        // partition is chosen, so the entry binds the whole group.
         if open.len() > usize::from(nodes.len() > 1) {
             return;
         }

@@ -1,6 +1,7 @@
-//! Chooses the next moves among the shards of one *column*: the shards of all nodes whose numbers are equal modulo the
-//! smallest node's shard count. Moves are chosen in this order: leader transfers, replicas on draining nodes, replicas
-//! that share a zone, and other replicas for balance.
+//! Chooses the next moves within one *column* of shards. Each node numbers its shards from 0. A column consists of the
+//! shards, on all nodes, whose numbers are equal modulo the shard count of the node with the fewest shards. Moves are
+//! chosen in this order: leader transfers, replicas on draining nodes, replicas that share a zone with another replica
+//! of their group, and other replicas for balance.
 //!
 //! ```text
 //!   most ─┐  ┌─ a fifth more than the least, and by more than its largest member?
@@ -10,8 +11,9 @@
 //!   t ██                 in units    moves the fewest bytes for what it relieves
 //! ```
 //!
-//! Each move reduces the difference between the two shards' loads, in bytes and capacity units combined. So the sum of
-//! the squared loads falls with every move, and rebalancing terminates.
+//! A move for balance must reduce the difference between the loads of its source shard and its target shard, in bytes
+//! and capacity units combined. So the sum of the squares of all shards' loads falls with every such move. That sum
+//! cannot fall forever, so rebalancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -28,11 +30,12 @@ use crate::cluster::placement::MEMBERS_WANTED;
 const LEADS_AT_ONCE: usize = 8;
 /// The divisor that defines a busy leader. A shard's *leader load* is the traffic of all groups that it leads. Once a
 /// balancing pass has moved a leader with more than 1/`LEAD_PART` of that load, no further leader leaves the shard in
-/// the same pass. The reason is that a table's capacity is divided among the shards, and takes up to a second to follow
-/// the traffic. A shard that lost most of its traffic at once would keep capacity that it cannot use.
+/// the same pass. The reason is throttling: each shard has a share of a table's provisioned throughput, and the shares
+/// take up to a second to adapt to the traffic. A shard that lost most of its traffic at once would keep a share that
+/// it cannot use.
 const LEAD_PART: u64 = 10;
-/// The interval between the balancing passes that move leaders. Within this time, each requested transfer has been
-/// reported or has failed.
+/// The interval between the balancing passes that move leaders. The interval is long enough for each leader transfer of
+/// the previous pass to fail, or to be reported to the system group's leader.
 const LEADS_NANOS: u64 = Nanos::PER_SECOND;
 /// How long the balancer waits after requesting a group's leader transfer before it requests another one for that
 /// group. If the leader's node is draining, the wait is only twice `LEADS_NANOS`.
@@ -45,7 +48,8 @@ pub(super) const MEMBERS_AT_ONCE: usize = 16;
 /// How many of the most loaded shards, and how many of the least loaded shards, the balancer considers when it looks
 /// for a move.
 pub(super) const COMPARED: usize = 4;
-/// The number of groups after which the search for one move stops, provided that it has found a suitable group.
+/// The most groups that one search for a move examines, which bounds the time of a balancing pass. The search for a
+/// leader transfer continues beyond this limit until it has found a suitable group.
 pub(super) const EXAMINED_MAX: usize = 128;
 /// How long after moving a group off a shard the balancer refuses to move the group back to that shard.
 pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
@@ -72,7 +76,7 @@ pub(crate) enum Move {
     Member { group: GroupId, from: Peer, to: Peer },
 }
 
-/// The inputs of one balancing pass.
+/// The inputs of one *balancing pass*, which is one call of `Balance::next`.
 pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
     pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
@@ -116,8 +120,8 @@ pub(super) fn exceeds(most: u64, least: u64) -> bool {
 }
 
 /// Whether moving the load `weight` from a shard with the load `from` to a shard with the load `to` clearly improves
-/// the balance. The difference between the shards must exceed `weight` by at least a quarter. Without that margin, one
-/// of several equal groups would move back and forth forever.
+/// the balance. The difference between the two shards' loads must be at least 1.25 times `weight`. Without that margin,
+/// one of several groups with equal loads would move back and forth forever.
 fn pays(from: u64, to: u64, weight: u64) -> bool {
     from >= to + weight + weight / 4
 }
@@ -305,8 +309,8 @@ impl Balance {
                 break;
             }
             let group = &self.groups[&id];
-            // The system group's leadership moves only for a drain, because a new leader would have to rebuild the
-            // balancer's state.
+            // The system group's leadership moves only if its node is being drained. The balancer runs on the system
+            // group's leader, so a new leader would have to rebuild the balancer's state.
             let stays = id == GroupId::SYSTEM && !from.drains;
             let rests = |(at, _): &(Nanos, bool)| !from.drains || now.since(*at) < 2 * LEADS_NANOS;
             if stays || group.leader != Some(from.peer) || self.asked.get(&id).is_some_and(rests) {
@@ -330,7 +334,8 @@ impl Balance {
         best.map(|(_, group, to)| (group, to))
     }
 
-    /// The next member to leave a draining node, and the least loaded shard that may take it.
+    /// Chooses the next member to move off a draining node. The target is the shard with the fewest bytes that may take
+    /// the member. None if no member can move now.
     fn next_drained(&self, views: &[ShardView]) -> Option<Found> {
         let drained: Vec<usize> = (0..views.len()).filter(|at| views[*at].drains).collect();
         let is_free = |at: &usize| !views[*at].drains && !views[*at].busy;
@@ -340,7 +345,8 @@ impl Balance {
             for &from in &drained {
                 let (here, there) = (views[from].peer, &views[to]);
                 // With three zones, a member normally stays in its zone. It may leave the zone only if it shares the
-                // zone with another member of its group, or if the zone rule allows two voters in one zone.
+                // zone with another member of its group, or if `ZoneRule::Pairs` allows two voters of a group in one
+                // zone. Skip a target in another zone if neither case can apply.
                 let is_abroad = self.zones == MEMBERS_WANTED && views[from].az != there.az;
                 if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
                     continue;
@@ -355,8 +361,9 @@ impl Balance {
         None
     }
 
-    /// The next member that shares its zone with another member of its group, and the least loaded shard in a zone
-    /// where the group has no member.
+    /// Chooses the next member to move out of a zone that it shares with another member of its group. The target is the
+    /// shard with the fewest bytes among those that may take the member and pass `is_ready`. None if no such member can
+    /// move.
     fn next_crowded(&self, views: &[ShardView], is_ready: fn(&ShardView) -> bool) -> Option<Found> {
         let waits = self.crowded.iter().filter(|id| !self.begun.contains(*id));
         let here = waits.filter_map(|id| {
@@ -464,8 +471,9 @@ impl Balance {
     }
 }
 
-/// Whether a disk can take a replica. A snapshot transfer needs twice the replica's size, and must not leave the disk
-/// full.
+/// Whether a disk with `free_bytes` of free space can take a replica of the size `bytes`. The free space must be at
+/// least twice the replica's size, which a snapshot transfer needs. It must also be at least twice `FULL_BYTES`, so
+/// that the transfer does not leave the disk full.
 pub(super) fn has_space(free_bytes: u64, bytes: u64) -> bool {
     free_bytes / 2 >= bytes.max(FULL_BYTES)
 }

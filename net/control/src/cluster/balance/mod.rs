@@ -6,14 +6,15 @@
 //!   shards: liveness, free space     ┘                    └─► Refusal: why a node cannot be drained
 //! ```
 //!
-//! The balancer is a state machine without I/O, and it keeps no plan. [`super::placement`] executes the moves, and
-//! tells the balancer where each group's members will be after the moves in progress. The balancer chooses the next
-//! moves from those locations.
+//! The balancer is a state machine without I/O. [`super::placement`] executes the moves, and tells the balancer where
+//! each group's members will be after the moves in progress. The balancer chooses the next moves from those locations.
+//! It keeps no plan of later moves, except for groups that are moving to another shard number.
 //!
-//! **Alignment.** A *column* consists of the shards, on all nodes, whose numbers are equal modulo the shard count of
-//! the smallest node. A group is *aligned* if its members are in one column, and have the same shard number on nodes
-//! with the same shard count. Keeping groups aligned limits the number of other shards with which a shard shares
-//! groups.
+//! **Alignment.** Each node numbers its shards from 0. A *column* consists of the shards, on all nodes, whose numbers
+//! are equal modulo the shard count of the node with the fewest shards. If all nodes have equally many shards, column 3
+//! is thus shard 3 of every node. A group is *aligned* if its members are in one column, and have the same shard number
+//! on nodes with the same shard count. The balancer keeps groups aligned, so that each shard replicates with only a few
+//! other shards.
 //!
 //! **What is balanced.** A shard is compared with the other shards of its column, to move one member between nodes. It
 //! is also compared with the other shards of its node, to move a whole group to another shard number. In a cluster with
@@ -29,11 +30,11 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `choose` | the next moves within a column |
-//! | `numbers` | alignment, and the best shard of a node |
-//! | `renumber` | the next moves between shard numbers |
-//! | `refusals` | whether a node can be drained |
-//! | `zones` | when two members may share a zone, and the disk space for that |
+//! | `choose` | the next moves of members and leaders between the shards of one column |
+//! | `numbers` | whether shards are aligned, and which of a node's shards should get a new member |
+//! | `renumber` | the next moves that take members to shards with another shard number |
+//! | `refusals` | whether a node can be drained, and the reasons why not |
+//! | `zones` | when two members of a group may share a zone, and how full their disks may then get |
 
 mod choose;
 mod numbers;
@@ -63,8 +64,9 @@ const FULL_BYTES: u64 = 64 << 20;
 /// balanced. The addition makes the balancer spread idle leaders over the shards too.
 const LEAD_UNITS: u64 = 100;
 
-/// The number of load reports in the moving average. Leaders report at different moments, so with fewer reports a
-/// rising load would look uneven.
+/// The smoothing factor of a group's average traffic: each load report moves the average by 1/`REPORTS_AVERAGED` of the
+/// difference. Leaders report at different moments. With less smoothing, traffic that rises equally everywhere would
+/// look uneven, because some leaders would already have reported the rise.
 const REPORTS_AVERAGED: u64 = 32;
 /// The cap on a reported load, so that sums cannot overflow whatever a peer reports.
 const LOAD_MAX: u64 = 1 << 42;
@@ -94,9 +96,9 @@ struct Group {
     len: u8,
     /// The shard of the new member that has yet to receive the group's data, if there is one.
     incoming: Option<Peer>,
-    /// Whether `incoming` is a *stand-in*: a log replica that votes in place of an absent member, and gets the data
-    /// only if that member stays away. Disk space is reserved for a stand-in, although it may get no data for a long
-    /// time.
+    /// Whether the member on `incoming` is a *stand-in*: a member that stores only the log, and votes in place of an
+    /// absent member. A stand-in gets the group's data only if the absent member stays away. Disk space is reserved for
+    /// a stand-in, although it may get no data for a long time.
     has_stand_in: bool,
     /// Whether all members of the group exist and are reachable. The balancer moves a member of the group only if this
     /// is true.
@@ -152,8 +154,8 @@ struct Node {
 #[derive(Clone, Copy, Debug, Default)]
 struct Column {
     members_at: Nanos,
-    /// The earliest time for the column's next leader transfers. By then, the previous transfers will have been
-    /// reported.
+    /// The earliest time for the column's next leader transfers. The delay lets the new leaders of the previous
+    /// transfers report to the system group's leader first.
     leads_at: Nanos,
     /// True if no member in this column is waiting to move out of a zone that it shares with another member of its
     /// group, according to the column's last balancing pass. Members that cannot move to another zone are ignored.
@@ -182,8 +184,8 @@ pub struct Balance {
     asked: BTreeMap<GroupId, (Nanos, bool)>,
     /// The groups for which the current balancing pass has begun a member move.
     begun: BTreeSet<GroupId>,
-    /// The pairs of a group and a shard that rebalancing has moved the group's member away from. Each value is the time
-    /// until which the group may not return to that shard.
+    /// The moves that the balancer must not undo yet. Each key is a group, and a shard that rebalancing has moved the
+    /// group's member away from. The value is the time until which the group may not return to that shard.
     left: BTreeMap<(GroupId, Peer), Nanos>,
     /// Whether the cluster version allows a group's members to move to shards with another shard number.
     pub(crate) changes_numbers: bool,
@@ -256,9 +258,9 @@ impl Balance {
         is_led_anew && self.asked.get_mut(&id).is_some_and(|(_, is_open)| std::mem::take(is_open))
     }
 
-    /// Records whether the group's incoming member is a *stand-in*: a log replica that votes in place of an absent
-    /// member, and gets no data yet. A stand-in does not make its shard count as busy, so the shard can receive
-    /// other members meanwhile.
+    /// Records whether the group's incoming member is a *stand-in*: a member that stores only the log, and votes in
+    /// place of an absent member. A stand-in receives no snapshot yet. So its shard does not count as busy with a
+    /// snapshot transfer, and can receive other members meanwhile.
     pub(crate) fn set_stand_in(&mut self, id: GroupId, has_stand_in: bool) {
         if self.groups.get(&id).is_some_and(|it| it.has_stand_in != has_stand_in)
             && let Some(group) = self.leave(id)
@@ -280,7 +282,8 @@ impl Balance {
     }
 
     /// Restarts a group's load average after a split, so that the next report replaces the average. Otherwise the group
-    /// would seem to carry the traffic of both halves for half a minute, and leaders would move away and back.
+    /// would seem to carry the traffic of both halves for half a minute. The balancer would then move leaders off a
+    /// shard that only seems overloaded, and move them back later.
     pub fn divided(&mut self, id: GroupId) {
         if let Some(group) = self.groups.get_mut(&id) {
             group.is_weighed = false;
@@ -419,8 +422,8 @@ impl Balance {
         has_right_number && self.fits_node(group, from, node_of(to)) && self.may_fill(id, from, to)
     }
 
-    /// Whether the rules for nodes and zones allow the group's member on the shard `from` to be replaced by a member on
-    /// the node with the index `to`.
+    /// Whether the group's member on the shard `from` may be replaced by a member on the node with the index `to`. That
+    /// node must have no member of the group, and the current `ZoneRule` must allow another voter in the node's zone.
     fn fits_node(&self, group: &Group, from: Peer, to: usize) -> bool {
         self.fits_node_under(self.zone_rule, group, (from, true), to)
     }

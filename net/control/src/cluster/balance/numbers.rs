@@ -23,7 +23,9 @@ impl Balance {
         self.columns.len().max(1) as u16
     }
 
-    /// How many shards of the node with the index `place` can hold the initial members of a new group.
+    /// How many shards of the node with the index `place` can hold the initial members of a new group. If the cluster
+    /// version does not yet allow moves between shard numbers, the result is the shard count of the node with the
+    /// fewest shards.
     pub(crate) fn usable_shards(&self, place: usize) -> u16 {
         if self.changes_numbers { self.size(place) } else { self.column_count() }
     }
@@ -83,8 +85,8 @@ impl Balance {
         places.iter().all(|place| self.misfits(*place, places) == 0)
     }
 
-    /// The mean bytes and the mean capacity units of a shard. Dividing a shard's two loads by these means makes them
-    /// comparable.
+    /// The mean load of all shards in the cluster, as `[bytes, capacity units]`. Dividing a shard's bytes and capacity
+    /// units by these means makes the two kinds of load comparable.
     pub(crate) fn means(&self) -> [u64; 2] {
         let count: u64 = self.nodes.iter().map(|node| u64::from(node.size)).sum();
         let shards = self.nodes.iter().flat_map(|node| &node.shards);

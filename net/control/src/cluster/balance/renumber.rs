@@ -1,15 +1,16 @@
-//! Chooses the moves that take members to shards with another shard number. The order is: groups that have begun to
-//! change their number, members of draining shards, groups that are not aligned (see the parent module), and groups on
-//! a node's overloaded shards.
+//! Chooses the moves that take members to shards with another shard number, which is a shard's index within its node.
+//! Moves are chosen in this order: groups that have begun to change their number, members of draining shards, groups
+//! that are not aligned (see the parent module), and groups on a node's overloaded shards.
 //!
 //! ```text
 //!   A0 B0 C0 ─► A0 B3 C0 ─► A0 B3 C3 ─► A3 B3 C3      one member at a time, the leader last
 //! ```
 //!
 //! A group's target shard number is kept only in memory. If the system group's leader changes during the moves, the
-//! next leader finds a misaligned group, and aligns it with the fewest moves. If those moves need a dead shard, the
-//! group waits instead of choosing another number. Otherwise one failed drive would empty the shards with the same
-//! numbers on all other nodes.
+//! next leader finds a misaligned group, and aligns it on the shard number that needs the fewest moves. If one of those
+//! moves would go to a dead shard, the group waits instead of choosing another number. Without that wait, one failed
+//! drive would make all groups of its shards change their number, which would empty the shards with the same numbers on
+//! all other nodes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,8 @@ const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// The most groups that may be moving to another shard number at a time.
 const TARGETS_MAX: usize = 256;
 
-/// The groups that are moving to another shard number.
+/// The balancer's state for moving whole groups to another shard number, such as from shard 0 to shard 3 on each of the
+/// group's nodes.
 #[derive(Debug, Default)]
 pub(super) struct Renumbering {
     /// The shard number to which each group is moving.
@@ -160,9 +162,9 @@ impl Balance {
         gains.sum()
     }
 
-    /// Chooses a move for one member of each draining shard. If a whole node is draining, this function skips a member
-    /// that a shard of the same column (see the parent module) on another node can take. The `choose` module makes
-    /// those moves.
+    /// Chooses a move for one member of each draining shard. If a whole node is draining, this function skips each
+    /// member that can move to another node within its column of shards (see the parent module). The `choose` module
+    /// moves the skipped members.
     fn evacuate(&mut self, outlook: &mut Outlook<'_>, moves: &mut Vec<Move>) {
         for place in 0..self.nodes.len() {
             let node = &self.nodes[place];
@@ -182,7 +184,8 @@ impl Balance {
         }
     }
 
-    /// The shard to which [`Balance::evacuate`] moves the group's member on `from`.
+    /// Chooses the shard to which [`Balance::evacuate`] moves the group's member on the draining shard `from`. None if
+    /// no shard can take the member, or if the `choose` module will move it.
     fn refuge(&self, outlook: &Outlook<'_>, id: GroupId, from: Peer) -> Option<Peer> {
         let group = &self.groups[&id];
         let beside = Vec::from_iter(group.places().iter().copied().filter(|it| *it != from));

@@ -9,8 +9,9 @@ use forebay_core::paxos::{Az, VOTERS_PER_AZ_MAX};
 use super::{Balance, Group, node_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
-/// The percentage up to which a new replica may fill a disk, if the replica shares a zone with another member of its
-/// group or replaces a stalled replica. The rest of the disk is left for clients' writes.
+/// The percentage up to which a new replica may fill a disk, in two cases. Either the replica shares a zone with
+/// another member of its group, or it replaces a *stalled* replica, which runs but cannot follow its leader. The rest
+/// of the disk is left for clients' writes.
 pub(crate) const FILL_PERCENT_MAX: u64 = 80;
 
 /// The zones in which a group's new voter may be placed.
@@ -21,7 +22,8 @@ pub(crate) enum ZoneRule {
     Any,
     /// A zone without another voter of the group.
     Distinct,
-    /// A zone with at most one other voter, because fewer than three zones are usable.
+    /// A zone with at most one other voter of the group. This rule applies while fewer than three zones are usable, if
+    /// the cluster allows voters to share a zone.
     Pairs,
 }
 
@@ -39,8 +41,8 @@ impl ZoneRule {
 /// The facts from which the [`ZoneRule`] is computed, apart from the list of nodes and which of them are draining.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ZoneFacts {
-    /// Whether zones restrict placement even if the node list has only two zones. They do in a cluster that has had
-    /// three zones.
+    /// Whether a group's voters must be spread over the zones even if the node list has fewer than three zones. True in
+    /// a cluster that once had three zones.
     pub(crate) spreads: bool,
     /// Whether two voters of a group may share a zone when fewer than three zones are usable. Both the setting
     /// `share_zones` and the cluster version must allow that.

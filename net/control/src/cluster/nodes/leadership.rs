@@ -1,8 +1,9 @@
 //! The cluster's settings for leaders: the lease duration, and the zones that are preferred for leaders.
 //!
-//! These settings are part of the [`Topology`], which a node writes to disk before its shards use it. So a node has
-//! stored the longest lease duration before any of its shards grants a lease of that duration
-//! (**Rule (lease changes)**).
+//! These settings are part of the node list ([`Topology`]), which a node writes to disk before its shards use it.
+//! **Rule (lease changes)**: a node must store the longest lease duration before any of its shards grants a lease of
+//! that duration. After a restart, the shards wait for the stored duration, so that every lease that they granted
+//! before has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +24,8 @@ const LEASE_MILLIS_MAX: u32 = (LEASE_NANOS_MAX / Nanos::PER_MILLI) as u32;
 /// settings are part of the node list, which every node sends to its clients.
 const TABLES_MAX: usize = 256;
 
-/// The lease duration, and the *leading zones*: the zones in which groups should have their leaders. Of two values, the
-/// one that compares greater is the newer.
+/// The lease duration, and the *leading zones*: the zones in which groups should have their leaders. The derived
+/// ordering compares `revision` first, so the greater of two `Leadership` values is the newer one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leadership {
@@ -179,7 +180,8 @@ impl Topology {
 
 impl Catalog {
     /// Checks that an operator may set preferred zones for the leaders of this table. The table must exist. It must not
-    /// be a derived table, or the table of the canary, which is the cluster's availability probe.
+    /// be an internal table that holds an index or a stream. Nor may it be the table of the *canary*, which is the
+    /// cluster's availability probe.
     pub fn check_has_own_leaders(&self, name: &str) -> Result<(), String> {
         let table = self.named(name).ok_or_else(|| format!("there is no table {name}"))?;
         let is_derived = self.settings(table.id).is_some_and(|it| it.derived.is_some());

@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Topology;
 
-/// A cluster's alias, which is a second id from its founding nodes' configuration, and the earlier clusters that it has
-/// replaced. This part of the node list is fixed when the cluster is created or recovered. Since cluster version 15.
+/// A cluster's alias, and the earlier clusters that it has replaced. The *alias* is a second cluster id, taken from the
+/// configuration files of the cluster's first nodes. This part of the node list is fixed when the cluster is created or
+/// recovered. It exists from cluster version 15 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
-    /// See [`ClusterIdentity::alias`].
+    /// The cluster id in the configuration files of the cluster's first nodes: see [`ClusterIdentity::alias`].
     pub alias: Option<ClusterId>,
     /// The ids of the clusters that `forebay recover --replace` has superseded. If the first of these clusters was
     /// created from a standalone node, that node's id is listed too.

@@ -20,10 +20,11 @@ pub struct Location {
     pub serial: u32,
     /// The node's host name, without a port.
     pub host: Option<String>,
-    /// Whether the node's certificate contained the host name in `host`.
+    /// Whether the node's certificate contained the host name in `host`. If so, a server without data counts as this
+    /// node's replacement only if its certificate contains that host name too.
     pub is_certified: bool,
-    /// The node's previous client address. If this node has swapped addresses with another node, that other node now
-    /// listens at this address.
+    /// The node's client address before its last move. Other nodes also query this address when they look for their
+    /// peers: if two nodes have swapped addresses, the other one now listens here.
     pub previous: Option<SocketAddr>,
 }
 

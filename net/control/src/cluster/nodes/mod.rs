@@ -58,7 +58,7 @@ pub fn with_node(
 /// Returns the node list with this binary's newest cluster version active, or None if that version is active already.
 /// Fails unless every node supports the version; the error has advice for each node that does not. `shown` returns the
 /// newest version that the node with a given index is known to support. `missed` returns how long a shard has been
-/// silent.
+/// unresponsive, in nanoseconds, or 0 if the shard is reachable.
 pub fn with_newest_version(
     known: &Topology,
     shown: impl Fn(usize) -> Option<ClusterVersion>,

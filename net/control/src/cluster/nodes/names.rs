@@ -9,7 +9,7 @@
 //! A node's certificate name is recorded in the node list once. From then on the name belongs to that node's data
 //! directory, and the node's handshakes under another name are rejected. Until its name is recorded, the node may
 //! present any certificate that the cluster's CA has signed, except another node's. A recorded name can change in one
-//! case only: if a node with a lower index in the list has the same name.
+//! case only: if two nodes are listed with the same name, the node with the higher index may get a new one.
 //!
 //! The node list also records that plain-text connections have been disabled ([`Topology::secured`]). So a node cannot
 //! enable plain text again, even if it was down when plain text was disabled, or has an old configuration.

@@ -27,9 +27,10 @@ pub struct Resize {
     pub keeps: Option<u16>,
     /// Whether the draining shards are empty.
     pub is_drained: bool,
-    /// The value of [`Topology::published_shards`] when the node got its current shard count, or 0 if it is not
-    /// recorded. That value normally equals the shard count of the smallest node. So it is recorded only if some node
-    /// then had fewer shards than the value.
+    /// The value of [`Topology::published_shards`] when the node got its current shard count, or 0. That function
+    /// normally returns the lowest shard count of any node, which needs no record. But its result must never fall,
+    /// because clients may have cached the higher shard numbers. So the value is recorded here if this node or another
+    /// one had fewer shards than the value.
     pub published: u16,
 }
 
@@ -126,8 +127,8 @@ impl Topology {
 
 impl Context {
     /// Returns the node list in which the draining shards of the node with the index `place` are marked as empty.
-    /// `known` is the current node list. Returns None if placement has used another version of the list to find those
-    /// shards empty.
+    /// `known` is the current node list. Returns None if the state machine's own node list differs from `known`,
+    /// because the state machine has then found the shards empty under another version of the list.
     pub fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
         let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
         Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))

@@ -8,16 +8,17 @@
 //!   place   0  1  2   ─────────────────────► 0  1  2  3   ────► A  B  –  D  E
 //! ```
 //!
-//! A node's index in the list is called its *place*. A node that lost its data rejoins with a new id, in a new place.
-//! Its old entry stays in the list without addresses, as does the entry of a node that an operator removed. **A peer
-//! number always means the same data directory**, so a node is never mistaken for its former self.
+//! A node's index in the list is called its *place*. A *peer number* identifies one shard in the whole cluster, and is
+//! computed from the place as shown above. A node that lost its data rejoins with a new id, in a new place. Its old
+//! entry stays in the list without addresses, as does the entry of a node that an operator removed. **A peer number
+//! always means the same data directory**, so a node is never mistaken for its former self.
 //!
 //! # Which list is newer
 //! Two node lists are merged with [`Topology::merged`]. At each index the later entry wins, and a removed node never
-//! returns. The higher cluster version wins, and plain text stays disabled if either list has disabled it. List A is
-//! newer than list B if merging A into B changes B. This order is needed because the old release 3cbff81 compares lists
-//! only by their length, and drops the fields that it does not know when it appends a node. Cluster version 1 tolerates
-//! that behaviour.
+//! returns. The higher cluster version wins. Plain-text connections stay disabled if either list has disabled them.
+//! List A is newer than list B if merging A into B changes B. A list's length does not show whether it is newer,
+//! because of the old release 3cbff81, which nodes may run while cluster version 1 is active. That release compares
+//! lists only by their length, and drops the fields that it does not know when it appends a node.
 //!
 //! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]), which
 //! increments the entry's counter `moves`. Of two versions of an entry, a merge takes the one with the higher counter.
@@ -60,16 +61,18 @@ pub struct TopologyNode {
     pub native: Vec<SocketAddr>,
     /// The peer address of each shard, by shard number. Empty if the node was removed.
     pub peer: Vec<SocketAddr>,
-    /// The node's last client address, if an operator has removed the node.
+    /// The client address that the node's shard 0 had when an operator removed the node. None if no operator has
+    /// removed the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub struck_out: Option<SocketAddr>,
-    /// The zone in which the node joined, if it has changed its zone since.
+    /// The zone in which the node joined the cluster. None if the node has never changed its zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_az: Option<u16>,
     /// The node's host name, and its changes of address.
     #[serde(default, skip_serializing_if = "Location::is_none")]
     pub location: Location,
-    /// Changes of the node's shard count. Since cluster version 13.
+    /// The state of a change of the node's shard count, such as how many shards the node keeps while the others are
+    /// being drained. Since cluster version 13.
     #[serde(default, skip_serializing_if = "Resize::is_none")]
     pub resize: Resize,
     /// The number of changes to this entry since the node joined. A merge of two lists prefers the entry with the
@@ -131,14 +134,16 @@ impl TopologyNode {
 pub struct Topology {
     /// A random id, drawn when the cluster was created.
     pub cluster_id: [u8; 16],
-    /// The active cluster version, which limits the messages and records that nodes may produce.
+    /// The active cluster version, which limits the message and record formats that nodes may produce. An operator
+    /// raises it after a rolling upgrade, once every node runs a release that can read the new formats.
     #[serde(default, skip_serializing_if = "ClusterVersion::is_first")]
     pub version: ClusterVersion,
     /// Whether plain-text connections have been disabled permanently. Connections without a certificate are then
     /// rejected, whatever a node's configuration says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secured: bool,
-    /// The cluster's alias and predecessors.
+    /// The cluster's other identities: a second id from its first nodes' configuration files, and the ids of the
+    /// earlier clusters that it has replaced.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
     /// The lease duration, and the preferred zones for leaders. Since cluster version 17.
@@ -209,7 +214,8 @@ pub enum TopologyError {
         /// The shard count that the cluster expects.
         expected: usize,
     },
-    /// The node is configured with fewer shards than before, and the surplus shards are not drained.
+    /// The node is configured with fewer shards than before, but the surplus shards have not been drained: their
+    /// replicas must first move to other shards.
     #[error(
         "the node cannot run with {} until the others are drained: start it with `shards = \
          {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`",
@@ -235,7 +241,8 @@ pub enum TopologyError {
         /// The cluster id in the other list.
         found: u128,
     },
-    /// The two lists have different nodes at one index, so one of them is invalid. Compare the nodes' `cluster.json`.
+    /// The two lists have different nodes at one index, although an index is never reused. So one of the lists is
+    /// invalid. To find out which, an operator can compare the nodes' `cluster.json` files.
     #[error("the list of nodes has a different node at index {place} than before")]
     Rewritten {
         /// The index at which the lists differ.
@@ -345,8 +352,8 @@ impl Topology {
     }
 
     /// Whether `node` names another zone than its entry in the list, and the cluster version allows that change. The
-    /// change can leave two members of a group in one zone. So it requires the cluster version with replica moves,
-    /// which can separate those members again.
+    /// change can leave two members of a group in one zone, and only moving a replica can separate them again. So the
+    /// change requires a cluster version that supports replica moves.
     #[must_use]
     pub fn changes_zone(&self, node: &TopologyNode) -> bool {
         let listed = self.place_of(&node.node_id).map(|place| &self.nodes[place]);
@@ -479,8 +486,8 @@ impl Topology {
             cluster_id: self.cluster_id,
             version: self.version.max(other.version),
             secured: self.secured || other.secured,
-            // Prefer the lineage that is not empty, because an older binary's `admin join` drops the lineage from the
-            // list that it gives a new node.
+            // The lineage lists the cluster's second id and its predecessors. Prefer the lineage that is not empty,
+            // because an older binary's `admin join` drops the lineage from the list that it gives a new node.
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
             leadership: self.leadership.later(&other.leadership),
             nodes: later.chain(rest.iter().cloned()).collect(),

@@ -17,9 +17,8 @@ use crate::cluster::{MEMBERS_WANTED, Topology};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     pub nodes: usize,
-    /// Whether the advice tells the operator to add the nodes in other zones. That is the case if, in some zone that
-    /// has running nodes, those nodes and the missing ones together would exceed the number of voters that a group may
-    /// have in one zone.
+    /// Whether the advice tells the operator to add the nodes in other zones. It is true if some zone with running
+    /// nodes cannot take all the missing nodes, because a group would then have more voters in that zone than allowed.
     needs_other_zone: bool,
     /// Whether some listed nodes are down.
     has_absent_nodes: bool,

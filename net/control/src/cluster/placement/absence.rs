@@ -1,6 +1,7 @@
-//! Handles absent members, whose shards are silent but may return. A new log replica takes over the absent member's
-//! vote at once, so that the group has three working voters again. The group's data is copied to that log replica only
-//! after a delay.
+//! Handles absent members, whose shards are silent but may return. A new *log replica*, which is a member with the
+//! recent log but without the data, takes over the absent member's vote at once. The group then has three working
+//! voters again. The group's data is copied to that log replica only after the *rebuild delay*, so a short absence
+//! causes no copy.
 //!
 //! ```text
 //!   {A B C} ─ C is silent ─► Create d ─► Demote C ─► Add d ─► {A B d} c
@@ -9,13 +10,15 @@
 //!              └─ the delay ends, or B is in doubt ──► Promote d ─► Remove c ─► {A B D}
 //! ```
 //!
-//! The log replica `d` is the absent member's *stand-in*: it votes, but gets the data only if the delay ends.
+//! The log replica `d` is the absent member's *stand-in*: it votes, but gets the data only when the group stops
+//! waiting. `Demote` takes C's vote away, which the diagram shows as `c` outside the braces. B is *in doubt* if it is
+//! unhealthy too, for example unreachable.
 //!
-//! The absent member stays in the group's configuration as a learner, so the configuration itself says which member the
-//! group waits for. A split or a move needs three storage replicas. So a group skips the delay if it is waiting to
-//! split, or if one of its voters is being drained. If no delay is configured, groups wait only for members in
-//! announced maintenance. A group never waits for a member that its own shard reports as gone, for example after a
-//! drive failure.
+//! The absent member stays in the group's membership as a learner (a member without a vote), so the membership itself
+//! says which member the group waits for. A split or a replica move needs three members with the data. So a group skips
+//! the delay if it is waiting to split, or if one of its voters must move off a node that is being drained. If no delay
+//! is configured, groups wait only for members in announced maintenance. A group never waits for a member that the
+//! member's shard reports as gone, for example after a drive failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +45,7 @@ pub struct Absences {
     /// How long a group waits for an absent member before it copies the data to a replacement, counted from the start
     /// of the absence. None if there is no delay.
     pub rebuild_after_nanos: Option<u64>,
-    /// Whether the cluster version allows demoting a voter to a learner.
+    /// Whether the cluster version allows taking a voter's vote away while it stays in the group as a learner.
     pub(super) may_demote: bool,
     /// The rebuild delays that the next step must start. Each has the group, the log replica that votes in place of the
     /// absent member, and the absent member's shard.
@@ -52,8 +55,9 @@ pub struct Absences {
     delays: BTreeMap<GroupId, (MemberId, Nanos)>,
     /// The end time of each rebuild delay that is still running, with its group.
     timers: BTreeSet<(Nanos, GroupId)>,
-    /// For each group that waits for an absent member: since when a second storage replica has been unreachable,
-    /// stalled, or otherwise unhealthy.
+    /// For each group that waits for an absent member and has a second unhealthy replica: the time since which that
+    /// replica has been unhealthy. A replica is unhealthy if, for example, it is unreachable, or its disk is full or
+    /// hangs.
     doubts: BTreeMap<GroupId, Nanos>,
     /// The time of the current call of `Placement::step`.
     now: Nanos,
@@ -134,7 +138,9 @@ impl Placement {
         self.is_in_maintenance(peer) || (has_delay && stays)
     }
 
-    /// Whether a member that is about to lose its vote is demoted to a learner, instead of being removed.
+    /// Whether a member that is about to lose its vote stays in the group without a vote (is *demoted* to a learner),
+    /// instead of being removed. A member is demoted if its shard may return with the data, and the group has exactly
+    /// three members, all with the data.
     pub(super) fn is_to_be_demoted(&self, report: &GroupReport, member: &Member) -> bool {
         let configuration = &report.at.configuration;
         let mut places = configuration.members().iter().enumerate();
@@ -145,13 +151,14 @@ impl Placement {
             && storage_replicas(configuration).len() == MEMBERS_WANTED
     }
 
-    /// Whether the member is a learner that the group waits for, although it is silent.
+    /// Whether the member is a learner (a member without a vote) whose return the group waits for. Such a member is not
+    /// removed for being silent.
     pub(super) fn is_awaited(&self, configuration: &Configuration, member: &Member) -> bool {
         self.may_return(member.peer) && self.would_complete(configuration, member)
     }
 
-    /// Whether the member is a learner whose promotion would give the group its third storage replica. The member's
-    /// node and zone must also satisfy the placement rules.
+    /// Whether the member is a learner (a member without a vote) whose promotion would give the group its third voter
+    /// with the data. The member's node and zone must also satisfy the placement rules.
     fn would_complete(&self, configuration: &Configuration, member: &Member) -> bool {
         configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
             let storage = storage_replicas(configuration);
@@ -161,9 +168,10 @@ impl Placement {
         }
     }
 
-    /// Returns the next action for a group that waits for an absent member. Such a group has all its `voters`, but one
-    /// of them is a log replica that votes in place of the absent member, which was demoted to a learner. None if the
-    /// group has no such log replica, or if the wait is over and the log replica should get the data.
+    /// Returns the next action for a group that waits for an absent member. Such a group has a full set of `voters`,
+    /// but one of them is a log replica, which has no data. That log replica votes in place of the absent member, which
+    /// stays in the group without a vote. Returns None if the group has no such log replica, or if the wait is over and
+    /// the log replica should get the data.
     pub(super) fn next_after_demotion(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let (leader, report) = self.groups[&id].report?;
         let (slot, configuration) = (report.at.slot, &report.at.configuration);
@@ -185,12 +193,14 @@ impl Placement {
         }
         self.set_spare(id, None);
         if self.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
-            // The absent member has returned. Most returning members only need to catch up from the log, so this
-            // promotion bypasses the limit of one rebuild per shard.
+            // The absent member has returned, so give it its vote back. Most returning members only need to catch up
+            // from the log. So send the order directly, instead of returning `Next::Promote`, which would wait until
+            // the shard rebuilds no other replica.
             let order = MemberStep::Promote { group: id, slot, member: demoted.id };
             return Some(Next::Order(leader, order, PROMOTE_RETRY_NANOS));
         }
-        // **Rule (absence).** The rebuild is delayed only while the group's other storage replicas are healthy.
+        // **Rule (absence).** The group waits for its absent member only while its other two replicas with the data are
+        // healthy. Otherwise only one healthy copy is left, and the rebuild begins after `DOUBT_NANOS`.
         let is_storage = |it: &Member| it.role == MemberRole::Storage;
         let is_unfit = |it: &Member| {
             self.is_stalled(it.peer) || self.is_stalled(peer) && self.balance.is_full(it.peer)
@@ -217,8 +227,8 @@ impl Placement {
         (now.since(since) < DOUBT_NANOS).then_some(Next::Wait)
     }
 
-    /// The action that promotes one of the group's log replicas to a storage replica, if one is on a working shard.
-    /// This needs no new member, so it is possible even if no shard can take one.
+    /// Returns the action that copies the group's data to a voter that has only the log. None if no such voter is on a
+    /// working shard. The action needs no new member, so it is possible even if no shard can take one.
     pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
         let log =
             voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;

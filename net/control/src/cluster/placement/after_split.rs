@@ -45,9 +45,10 @@ impl Placement {
         }
     }
 
-    /// Returns the shard to which `leader` should transfer the group's leadership. The candidates are the responsive
-    /// storage replicas in zones that are as preferred for leaders as the zone of `leader`. The candidate whose shard
-    /// leads the fewest groups wins. None unless that shard leads at least two groups fewer than `leader` does.
+    /// Returns the shard to which `leader` should transfer the group's leadership. A candidate must have the data, and
+    /// its shard must respond. Its zone must also have the same rank as the zone of `leader` in the operator's list of
+    /// preferred zones for leaders. The candidate whose shard leads the fewest groups wins. Returns None unless that
+    /// shard leads at least two groups fewer than `leader` does.
     fn less_busy_leader(&self, leader: Peer, report: &GroupReport) -> Option<Peer> {
         let leads = |peer: Peer| self.leads.get(&peer).copied().unwrap_or(0);
         let members = report.at.configuration.members().iter();

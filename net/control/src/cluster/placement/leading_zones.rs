@@ -2,12 +2,14 @@
 //! the most preferred zone in which the group has a member on a *steady* shard, which is a shard that has not failed
 //! recently.
 //!
-//! A shard is *unsteady* while it is unreachable or stalled, and for a waiting period afterwards. That period also
-//! starts when the shard loses a group's leadership to a less preferred zone, as a slow shard does. The period doubles
-//! with each further failure, so leaders do not keep returning to a node that keeps failing.
+//! A shard is *unsteady* while it is unreachable or its disk is full or hangs, and for a waiting period afterwards.
+//! That period also starts when the shard loses a group's leadership to a less preferred zone, which is what happens to
+//! a slow shard. The period doubles with each further failure, so leaders do not keep returning to a node that keeps
+//! failing.
 //!
-//! The system group's own leadership is not moved to a preferred zone. The shards' waiting periods are kept only in the
-//! memory of that group's leader, so a new leader would not know them.
+//! The system group's own leadership is not moved to a preferred zone. The reason is that the shards' waiting periods
+//! are kept only in the memory of the system group's leader. Each new leader would start without them, and could hand
+//! the leadership straight back to a shard that keeps failing.
 
 use std::collections::BTreeMap;
 
@@ -36,9 +38,9 @@ pub(crate) struct LeadingZones {
     pub(crate) cluster: Vec<Az>,
     /// The tables whose preferred zones override those in `cluster`.
     pub(crate) tables: BTreeMap<TableId, Vec<Az>>,
-    /// The table of the canary, the cluster's availability probe. None if no preferred zones are set. The canary probes
-    /// each shard through a partition whose leader is on that shard. So neither the preferred zones nor the balancer
-    /// may move that table's leaders to another zone.
+    /// The table of the *canary*, the cluster's availability probe. None if no preferred zones are set. The canary
+    /// probes each shard through a partition whose leader is on that shard, so its leaders must stay spread over all
+    /// zones. Neither the preferred zones nor the balancer may therefore move this table's leaders to another zone.
     pub(crate) canary: Option<TableId>,
 }
 
@@ -51,7 +53,9 @@ impl LeadingZones {
         zones.iter().position(|it| *it == az).unwrap_or(zones.len())
     }
 
-    /// Whether the balancer may move a leader of the table between these zones.
+    /// Whether rebalancing may move a leader of the table from the zone `from` to the zone `to`. It may if both zones
+    /// are equally preferred for the table's leaders. The leaders of the availability probe's table (`canary`) must
+    /// stay in their zone.
     pub(super) fn may_balance(&self, table: Option<TableId>, from: Az, to: Az) -> bool {
         match table.is_some() && table == self.canary {
             true => from == to,
@@ -153,8 +157,8 @@ impl Placement {
         let peers = current.map(|(_, member)| member.peer);
         let is_better =
             |peer: &Peer| self.leader_rank(id, *peer) < rank && self.is_fit_to_lead(*peer);
-        // Avoid a candidate that has a broken link to another member: as the leader, it would transfer the leadership
-        // away again.
+        // Avoid a candidate that has a broken link to another member. A leader that cannot reach a member transfers its
+        // leadership to a replica that can, so the move would soon be undone.
         let is_cut = |peer: Peer| {
             let others = configuration.voters().map(|it| it.peer).filter(|it| self.is_working(*it));
             let mut links = others.flat_map(|other| [(peer, other), (other, peer)]);

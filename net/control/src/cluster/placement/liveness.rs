@@ -25,8 +25,8 @@ impl Placement {
             return;
         }
         self.check_zones(now, &see);
-        // The timeout after which a shard counts as dead. A draining node's members have to leave anyway, so its
-        // timeout is at most the default, even if a longer one is configured.
+        // The timeout after which a shard counts as dead. If the shard's node is being drained, its members have to
+        // move elsewhere anyway. Its timeout is then at most the default, even if a longer one is configured.
         let patience = |peer: Peer| match self.balance.drains(node_of(peer)) {
             true => self.dead_after_nanos.min(DEAD_AFTER_NANOS),
             false => self.dead_after_nanos,
@@ -66,8 +66,8 @@ impl Placement {
             reaches.extend(see(from).reaches.iter().filter(|to| beside(to)));
             for (to, missed) in shards.iter().filter(|(to, _)| *to != from && beside(to)) {
                 if !reaches.contains(to) {
-                    // If this is the first check by this leader of the system group, count the link as broken since
-                    // this shard began to miss the heartbeats of `to`. The previous leader has already waited that
+                    // If this is the first check by this leader of the system group, count the link as broken since the
+                    // leader's shard began to miss the heartbeats of `to`. The previous leader has already waited that
                     // long, and the timeout should not start again.
                     let before = Nanos(now.since(Nanos(*missed)));
                     let begun = if self.checked_at.is_some() { now } else { before };
@@ -93,9 +93,9 @@ impl Placement {
         self.time_failures(shards.iter().map(|(peer, _)| *peer), now);
     }
 
-    /// Whether the group with these `members` should treat the member `lost` as lost. That is the case if the shard of
-    /// `lost` has been stalled for the timeout `dead_after_nanos`. It is also the case if every other storage replica
-    /// is dead, or has been unable to reach `lost` for that timeout.
+    /// Whether the group with these `members` should treat the member `lost` as lost, and replace it. That is the case
+    /// if the disk of its shard has been full or hung for the timeout `dead_after_nanos`. It is also the case if every
+    /// other member with the data is dead, or has been unable to reach `lost` for that timeout.
     pub(super) fn is_lost_to(&self, members: &[Member], lost: &Member) -> bool {
         if self.stalled.get(&lost.peer) == Some(&true) {
             return true;

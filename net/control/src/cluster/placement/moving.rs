@@ -5,8 +5,8 @@
 //!                                                                           └ HandOver, if A leads
 //! ```
 //!
-//! Capitals are voters, and `d` is the new member before it votes. `Learn` adds it as a learner, and `HandOver`
-//! transfers leadership.
+//! Capitals are voters, and `d` is the new member before it votes. `Learn` adds `d` as a *learner*, which is a member
+//! without a vote. `Promote` gives the learner the data, and then a vote. `HandOver` transfers leadership.
 //!
 //! Placement stores no plan for a move. It derives the next step from the last report of the group's leader: a learner
 //! gets the data and then a vote, and the surplus member is removed. So a move survives a change of the system group's
@@ -55,7 +55,7 @@ pub struct UnderWay {
 pub struct Moved {
     pub members: u64,
     pub bytes: u64,
-    /// Leader transfers that rebalancing has requested.
+    /// The completed leader transfers that rebalancing had requested.
     pub leads: u64,
 }
 
@@ -64,7 +64,7 @@ pub struct Moved {
 pub(super) struct Moving {
     /// Whether the cluster version supports moves.
     is_possible: bool,
-    /// Whether automatic rebalancing is on.
+    /// Whether automatic rebalancing is enabled.
     balances: bool,
     /// The factor by which simulations shorten the delays before rebalancing.
     haste: u64,
@@ -85,7 +85,7 @@ impl Moving {
     }
 }
 
-/// Whether the group's leader reaches all members, and none of them is lost.
+/// Whether the group's leader reaches all members, and no member's shard has reported that it lacks its member.
 fn is_healthy(report: &GroupReport) -> bool {
     let mut places = 0..report.at.configuration.members().len();
     places.all(|place| !report.marks.is_unreached(place) && !report.marks.is_lost(place))
@@ -118,9 +118,9 @@ impl Placement {
     }
 
     /// Whether the node with the index `place` can give up its shards whose numbers are `number` or higher. There are
-    /// three conditions. Those shards hold no member. No group might have a member on the node because its membership
-    /// is unreported or changing. Every group has three storage replicas. Groups that are being deleted are exempt from
-    /// the last two conditions.
+    /// three conditions. First, those shards hold no member. Second, it is known for every group whether it has a
+    /// member on the node. That is unknown while a group's membership is unreported or changing. Third, every group has
+    /// three members with the data. Groups that are being deleted are exempt from the last two conditions.
     pub fn is_drained(
         &self,
         place: usize,
@@ -128,8 +128,9 @@ impl Placement {
         is_being_deleted: impl Fn(GroupId) -> bool,
     ) -> bool {
         self.members_from(place, number) == 0
-            // **Rule (trimming).** A removed replica's files must stay until its group has three storage replicas
-            // again, and these shards may still hold such files.
+            // **Rule (trimming).** A removed replica's files must stay until three members of its group have the data
+            // again. The shards that are being given up may still hold such files, so wait until no group lacks a
+            // replica.
             && self.lacking.iter().all(|id| is_being_deleted(*id))
             && self.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
     }
@@ -146,10 +147,11 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The groups that may lack a replica because of a drain. If a draining node is down or stalled, its members are
-    /// removed before their replacements have the data. Nothing records which groups lost a member in that way. So the
-    /// result has every group that lacks a storage replica, except groups that still list their absent member as a
-    /// learner.
+    /// The groups that may lack a replica because of a drain, which moves all replicas off a node. If the draining node
+    /// is down, or its disk is full or hangs, its members are removed before their replacements have the data. Nothing
+    /// records which groups lost a member in that way. So the result has every group in which fewer than three members
+    /// have the data. The exception is a group that still lists its absent member, without a vote, because that group's
+    /// member was not removed.
     pub fn groups_rebuilding(&self) -> impl Iterator<Item = GroupId> {
         let is_rebuilding = |group: &Group| {
             // A group that has not reported to this leader of the system group may lack a replica too.
@@ -166,7 +168,8 @@ impl Placement {
     }
 
     /// Whether the group's rebuild cannot proceed now: the group has no leader or no quorum, or no shard can take the
-    /// copy. That also holds for moments during elections and repairs.
+    /// new replica. The result can also be true briefly during an election or a repair, so a single true result does
+    /// not show that the rebuild is stuck.
     #[must_use]
     pub fn is_rebuild_blocked(&self, id: GroupId) -> bool {
         let Some(Group { report: Some((_, report)), spare, .. }) = self.groups.get(&id) else {
@@ -184,7 +187,8 @@ impl Placement {
             || self.zones.short_of_space.contains(&id)
     }
 
-    /// Records a shard's report of its disk's free space and of some groups' loads.
+    /// Records a shard's report of its drive's free space, and of the data size and traffic of some groups. The
+    /// balancer chooses its moves from these reports.
     pub fn weigh(
         &mut self,
         from: Peer,
@@ -216,10 +220,11 @@ impl Placement {
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let mut seats: Vec<Seat> = members.iter().map(seat).collect();
         let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
-        // Find the member that will receive the data, so that the balancer reserves disk space for it. There can be two
-        // candidates with the role `Log`: an absent member, which is listed first, and the log replica that votes in
-        // its place. Choose the voting log replica if its rebuild is subject to the limit on how full a disk may get.
-        // Otherwise choose the first candidate.
+        // Find the member that will receive the data, so that the balancer reserves disk space for it. Two members can
+        // have the role `Log`, which means that they do not count as having the data. One is an absent member, which is
+        // listed first. The other is the log replica that votes in its place. Choose the voting log replica if it
+        // shares its zone with another voter, or replaces a member whose disk is full or hangs. In those cases its
+        // rebuild may fill the disk only up to `FILL_PERCENT_MAX`. Otherwise choose the first member with that role.
         let reserves = |it: &&Member| {
             let near = configuration.voters().filter(|other| other.az == it.az);
             let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
@@ -341,7 +346,8 @@ impl Placement {
         })
     }
 
-    /// The next action for a group that lacks no member.
+    /// The next action for a group that lacks no voter. It gives the data to a voter that has only the log, or else
+    /// takes the next step of a replica move, if one is planned or in progress.
     pub(super) fn next_of_complete(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
         let (leader, report) = group.report.expect("it was decided by it");
@@ -415,8 +421,9 @@ impl Placement {
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
         let heir = heirs.min_by_key(leads).expect("there are four");
-        // Remember that the current leader is the member to remove. Other groups' moves change the loads, so choosing
-        // again after the transfer could pick the new leader.
+        // Remember that the current leader is the member to remove. Otherwise the member to remove would be chosen
+        // again after the leader transfer. Other groups' moves change the shards' loads meanwhile, so that choice could
+        // fall on the new leader, and need another transfer.
         self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
         let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
         Next::Order(leader, order, RETRY_NANOS)

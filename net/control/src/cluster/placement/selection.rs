@@ -1,8 +1,9 @@
 //! Selects the shards for new members. It picks the least loaded shards among those that the rules for zones allow.
 //!
-//! A group's members are kept [aligned](crate::cluster::balance), which on nodes of equal size means that they have the
-//! same shard number. Alignment is given up if it would put a member on a dead or full shard. The system group's
-//! members stay on shard 0, because every client looks for them there.
+//! A group's members are kept [aligned](crate::cluster::balance): on nodes with equal shard counts, they are on shards
+//! with the same number. That limits the number of other shards with which a shard shares groups. Alignment is given up
+//! if it would put a member on a dead shard, or on one with a full disk. The system group's members stay on shard 0,
+//! because every client looks for them there.
 
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
@@ -62,7 +63,8 @@ impl Placement {
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
         let replaces_stalled = self.replaces_stalled(id, dead);
         let shard_on = |place: usize| {
-            // The limit on how full a rebuild may make a disk does not apply to the system group, because that group is
+            // Some rebuilds may fill a disk only up to `FILL_PERCENT_MAX`: those that replace a member whose disk is
+            // full or hangs, and those that put a second voter into a zone. The system group is exempt, because it is
             // small, and all other groups depend on it.
             let is_limited = limits_space
                 && id != GroupId::SYSTEM
@@ -117,9 +119,9 @@ impl Placement {
 
     /// Chooses the shards for the initial members of a new table's partition with this `index`, and returns each shard
     /// with its zone. `of_table` returns how many members of the same table a shard already has. Shards with fewer are
-    /// preferred, because a table's partitions all get their load at the same time. The first member in the result
-    /// stands for election first. So the node that comes first rotates with `index`, which spreads the leaders over the
-    /// nodes.
+    /// preferred, because a table's partitions all get their traffic at the same time. The first member in the result
+    /// is the first to stand for election, so it normally becomes the leader. The node that comes first rotates with
+    /// `index`, which spreads the leaders over the nodes.
     pub(crate) fn founders_beside(
         &self,
         index: usize,
@@ -187,7 +189,7 @@ impl Placement {
         shards.filter(|it| !self.is_down(peer_of(place, *it))).count() as u64
     }
 
-    /// Whether the shard is dead or stalled.
+    /// Whether the shard is dead, or cannot follow its leaders because its disk is full or hangs.
     pub(super) fn is_down(&self, peer: Peer) -> bool {
         self.is_dead(peer) || self.is_stalled(peer)
     }

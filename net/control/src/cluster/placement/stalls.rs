@@ -3,8 +3,8 @@
 //! A stalled shard gets no new member. Once it has been stalled for the timeout after which a silent shard counts as
 //! dead, its members are replaced like absent members (module `absence`). A member is replaced only if its group's
 //! leader reports that the group can do without it. The disk that receives the replacement must be at most
-//! [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX) full afterwards. So if all disks fill up together,
-//! no rebuilds start.
+//! [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX) percent full afterwards. So if all disks fill up
+//! together, no disk qualifies, and no rebuild adds to the shortage of space.
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
@@ -30,8 +30,9 @@ impl Placement {
         self.responsive.contains(&peer) && !self.is_stalled(peer)
     }
 
-    /// Whether the group's next new member replaces a member on a stalled shard whose node is not being drained. `dead`
-    /// is the member that is about to lose its vote. If it is None, all the group's members are checked.
+    /// Whether the group's next new member replaces a member on a stalled shard, which is a shard with a full or hung
+    /// disk. Members on a node that is being drained do not count. `dead` is the member that is about to lose its vote.
+    /// If `dead` is None, all the group's members are checked.
     pub(super) fn replaces_stalled(&self, id: GroupId, dead: Option<Member>) -> bool {
         let is_replaced = |peer| self.is_stalled(peer) && !self.balance.drains(node_of(peer));
         let replaces = match dead {
@@ -41,11 +42,11 @@ impl Placement {
         replaces && !planted::has(Bug::RebuildOntoFullDisk)
     }
 
-    /// Checks the disk space before data is copied to the log replica that replaces a stalled member, because that log
-    /// replica's disk may have filled up since it was selected. Returns an action that postpones the copy if the disk
-    /// lacks space, or if the sizes are not known yet. Returns None if the copy has begun or may begin. The check is
-    /// skipped if the group also has an unresponsive replica, because replacing such a replica is not subject to this
-    /// check.
+    /// Checks the disk space before the group's data is copied to the voter that replaces a member on a full or hung
+    /// disk. That voter has only the log so far, and its own disk may have filled up since it was selected. Returns an
+    /// action that postpones the copy if the disk lacks space, or if the sizes are not known yet. Returns None if the
+    /// copy has begun or may begin. The check is skipped if the group also has an unresponsive replica, because the
+    /// limit on how full a disk may get must not hold up that replica's replacement.
     pub(super) fn await_space(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let stand_in = voters.iter().find(|it| it.role == MemberRole::Log)?.peer;
         let is_limited = id != GroupId::SYSTEM

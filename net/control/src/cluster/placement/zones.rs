@@ -7,15 +7,18 @@
 //!   {A B C}   ─────► {A B A'}   ─────────────────────► {A B A'} c ─► {A B A' C} ─► {A B C}
 //! ```
 //!
-//! A node is *lost* when all its shards have been unreachable, stalled or without a drive for the rebuild delay, unless
-//! it is in announced maintenance. A zone is *usable* if it has a node that is neither lost nor draining. While fewer
-//! than three zones are usable, a new voter may share its zone with one other voter of its group ([`ZoneRule::Pairs`]).
-//! Replacements, drains and new tables all follow that rule. When a third zone is usable again,
-//! [`balance`](crate::cluster::balance) spreads the groups over three zones.
+//! A node is *lost* when all its shards have been unusable for the *rebuild delay*, the time for which groups wait for
+//! an absent member. A shard is unusable if it is unreachable, has a full or hung disk, or has no drive. A node in
+//! announced maintenance is never lost. A zone is *usable* if it has a node that is neither lost nor being drained.
+//! While fewer than three zones are usable, a new voter may share its zone with one other voter of its group
+//! ([`ZoneRule::Pairs`]). In the diagram, A' is such a voter in the zone of A. Replacements, drains and new tables all
+//! follow that rule. When a third zone is usable again, [`balance`](crate::cluster::balance) spreads the groups over
+//! three zones.
 //!
-//! The set of lost nodes and their delays are not stored. Instead, every shard measures how long its peers have been
-//! absent, so the system group's next leader continues a running delay. A leader that has just restarted has observed
-//! less of the absence, and so waits longer. Any contact with a node restarts that node's delay.
+//! The system group does not store which nodes are lost, or how long they have been absent. Instead, every shard
+//! measures how long its peers have been absent. So the system group's next leader continues a running delay from its
+//! own measurements. A leader that has just restarted has observed less of the absence, and so waits longer. Any
+//! contact with a node restarts that node's delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -47,11 +50,11 @@ pub(super) struct Zones {
     is_sharing_enabled: bool,
     /// Whether the cluster version allows two voters of a group to share a zone.
     is_sharing_supported: bool,
-    /// See [`Topology::spreads_over_zones`].
+    /// Whether zones restrict where a group's voters may be. See [`Topology::spreads_over_zones`].
     spreads: bool,
     lost_nodes: BTreeSet<usize>,
-    /// For each node that this shard cannot reach, by node index: the last time at which some other node was seen to
-    /// reach it.
+    /// For each node that the system group's leader cannot reach, by node index: the last time at which some other node
+    /// was seen to reach it.
     reached_at: BTreeMap<usize, Nanos>,
     first_check_at: Option<Nanos>,
     /// How long this leader of the system group has observed the cluster: the time from its first liveness check to its
@@ -67,9 +70,11 @@ pub(super) struct Zones {
 pub enum Obstacle {
     /// Too few nodes are up.
     Nodes(Shortage),
-    /// A zone is down, but the rebuild delay has not passed yet, or the zone's nodes are in maintenance.
+    /// A zone is down, and groups still wait for it to return before they rebuild their replicas in the other zones.
+    /// Either the configured delay has not passed yet, or the zone's nodes are in maintenance.
     Delay,
-    /// The number of groups whose new replica fits on no disk without filling it beyond [`FILL_PERCENT_MAX`].
+    /// Disks lack space. The value is the number of groups whose new replica fits on no disk without filling it beyond
+    /// [`FILL_PERCENT_MAX`].
     Space(usize),
 }
 
@@ -129,8 +134,9 @@ impl Placement {
         self.zones.is_sharing_supported
     }
 
-    /// Determines which nodes are *lost*, which means unusable for the entire rebuild delay. Also periodically
-    /// schedules another check of the groups whose new replica has fitted on no disk.
+    /// Determines which nodes are *lost*: all their shards have been unusable for the entire time for which groups wait
+    /// for an absent member. Also periodically schedules another check of the groups whose new replica has fitted on no
+    /// disk.
     pub(super) fn check_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
         self.zones.observed_nanos = now.since(*self.zones.first_check_at.get_or_insert(now));
         let delay_nanos = self.absences.rebuild_after_nanos.unwrap_or(0).max(self.dead_after_nanos);
@@ -165,7 +171,8 @@ impl Placement {
     }
 
     /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk currently applies to any new
-    /// members. It applies while voters may share a zone, and while some shard is stalled.
+    /// members. It applies while two voters of a group may share a zone. It also applies while some shard's disk is
+    /// full or hangs.
     pub(super) fn limits_space(&self) -> bool {
         self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
     }
@@ -177,8 +184,8 @@ impl Placement {
         self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
     }
 
-    /// Whether promoting this learner would give the group a third voter in the learner's zone. That is forbidden even
-    /// as a brief intermediate state, in which another member is about to leave.
+    /// Whether giving this learner a vote would give the group a third voter in the learner's zone. Three voters in one
+    /// zone are forbidden even as a brief intermediate state, in which another member is about to leave.
     pub(super) fn would_be_third_in_zone(
         &self,
         configuration: &Configuration,
@@ -189,8 +196,8 @@ impl Placement {
             && configuration.voters().filter(|it| it.az == learner.az).count() >= VOTERS_PER_AZ_MAX
     }
 
-    /// The reason why lost replicas are not being rebuilt. `is_alive` returns whether a shard has been reachable
-    /// lately.
+    /// The reason why lost replicas are not being rebuilt, or None if nothing is known to prevent that. `is_alive`
+    /// returns whether a shard has been reachable lately.
     pub fn obstacle(
         &self,
         topology: &Topology,
@@ -207,8 +214,8 @@ impl Placement {
         Some(self.zones.short_of_space.len()).filter(|groups| *groups > 0).map(Obstacle::Space)
     }
 
-    /// Whether a new member on the shard `peer` may join `members`: none of them is on the same node, and the shard's
-    /// zone has fewer of them than the zone rule allows.
+    /// Whether a new member on the shard `peer` may join `members`. None of `members` may be on the node of `peer`. The
+    /// zone of `peer` must also have fewer of them than a group may currently have in one zone.
     pub(super) fn fits_beside(&self, peer: Peer, members: &[Member]) -> bool {
         let node = node_of(peer);
         let is_near = |member: &&Member| self.nodes.get(node).is_some_and(|it| it.az == member.az);

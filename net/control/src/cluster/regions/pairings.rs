@@ -17,7 +17,8 @@ pub enum RegionCommand {
     Add(String, Pairing),
     /// Ends the pairing with this region.
     Remove(String),
-    /// Sets [`Pairings::deletes_removed`].
+    /// Sets [`Pairings::deletes_removed`]: whether this region deletes its table when it is removed from a global
+    /// table.
     DeleteRemoved(bool),
     /// Returns the pairings without their private keys.
     List,
@@ -33,8 +34,8 @@ pub enum RegionCommand {
         /// The pairing, updated with what the node has learned since.
         new: Box<Pairing>,
     },
-    /// Returns only the [`Pairing::issued`] of the region with this name. A paired region sends this command with its
-    /// own name, to fetch its newest certificates. Since cluster version 16.
+    /// Returns only the certificates that this cluster offers to the region with this name ([`Pairing::issued`]). A
+    /// paired region sends this command with its own name, to fetch its newest certificates. Since cluster version 16.
     Issued(String),
 }
 
@@ -45,7 +46,8 @@ pub struct Pairings {
     pub name: Option<String>,
     /// The pairings, by region name.
     pub peers: BTreeMap<String, Pairing>,
-    /// Whether a table is deleted when its replica is removed from this region. Since cluster version 15.
+    /// Whether this region deletes its local table when the region is removed from that global table's replicas. Since
+    /// cluster version 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deletes_removed: bool,
 }
@@ -79,7 +81,8 @@ pub struct Issued {
     pub certificate: Option<String>,
 }
 
-/// The TLS credentials with which this region connects to another region, which has issued them. All are in PEM.
+/// The TLS credentials with which this region connects to another region. The other region has issued them. All are in
+/// PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionTls {
     /// The other region's CA.
@@ -109,6 +112,6 @@ pub struct PeerLoad {
     pub lag_micros: u64,
     /// The size of the writes that have yet to be sent.
     pub backlog_bytes: u64,
-    /// 1 if all the partition's items have to be copied, otherwise 0.
+    /// 1 if the other region needs a full copy of the partition's items, otherwise 0.
     pub copies: u64,
 }

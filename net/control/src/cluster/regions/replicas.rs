@@ -1,4 +1,5 @@
-//! Stores the [replicas](forebay_core::global::Replicas) of global tables, and creates those that other regions ask for.
+//! Stores the [replicas](forebay_core::global::Replicas) of global tables, and creates those that other regions ask
+//! for. In this module, a *replica* is one region's copy of a global table, not a member of a Paxos group.
 //!
 //! A [`Greeting`] is the message in which one region's replica describes itself to another.
 
@@ -9,9 +10,10 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
 
-/// The longest time that handling a `Greeting` waits for its changes to be chosen. A greeting can therefore have
-/// arrived at most this long before the last recorded comparison of the two regions' table definitions. If its arrival
-/// time is even earlier, the clock must have been set back.
+/// The longest time that handling a `Greeting`, in which another region describes its copy of a global table, waits for
+/// its changes to be chosen. Meanwhile a later greeting can record its own arrival time as the time of the last
+/// comparison of the two regions' table definitions. So the waiting greeting's arrival time can be earlier than that
+/// recorded time, but by at most this duration. A larger difference shows that the clock was set back.
 const GREETING_MICROS_MAX: u64 = 30_000_000;
 
 /// Whether the change removes this region's replica of the global table, and the other regions already have all of that
@@ -23,9 +25,10 @@ fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -
         && (is_drained && old.regions.is_leaving || new.is_filling())
 }
 
-/// Adjusts `state` after a change of a global table's replicas. If `may_delete` is set, and this region's replica was
-/// removed without losing any write, marks the table for deletion. **Rule (region drain).** A table that awaits its
-/// deletion goes on rejecting writes.
+/// Adjusts `state` after a change of a global table's replicas. `before` is the state before the change. If
+/// `may_delete` is set, and this region's replica was removed without losing any write, marks the table for deletion.
+/// **Rule (region drain).** A replica that is being removed rejects writes, so that none is lost with it. A table that
+/// awaits its deletion therefore goes on rejecting writes.
 fn settle_deletion(
     before: &FeatureState,
     change: &ReplicaChange,
@@ -69,8 +72,9 @@ impl Creations {
         now_micros: u64,
     ) -> Result<(), NotStored> {
         context.check_version(ClusterVersion::GLOBAL_TABLES)?;
-        // Start no earlier than the source table's revision, which is a timestamp. Otherwise, if this node's clock is
-        // slow, writes here could be older than the lowest timestamp that other regions accept.
+        // The new replica's revision, which is a timestamp, must be no earlier than the source table's. Otherwise, if
+        // this node's clock is slow, writes in this region could get timestamps below the lowest that other regions
+        // accept.
         let revision = now_micros.max(settings.feature_state.revision);
         let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
             NotStored::ReplicaGone(format!(
@@ -107,8 +111,9 @@ impl Creations {
 }
 
 impl SystemState {
-    /// Applies a change to a global table's replicas. The revision of the table's settings is not incremented, so that
-    /// a user's concurrent update does not fail with a conflict.
+    /// Applies a change to the set of regions that hold a global table, or to the state of their replicas. The revision
+    /// of the table's settings is not incremented. If it were, a user's concurrent update of the settings would fail
+    /// with a conflict.
     pub fn change_replicas(
         &mut self,
         id: TableId,
@@ -174,7 +179,8 @@ impl SystemState {
         greeting: &Greeting,
         arrived_micros: u64,
     ) -> Result<(), NotStored> {
-        // Vector indexes need a newer cluster version, so the definitions differ until this region is upgraded.
+        // A definition with a vector index cannot be adopted while this region's cluster version lacks vector indexes.
+        // The two regions' definitions then differ until this region is upgraded.
         let is_too_new = sent.features.indexes.iter().any(|it| it.is_vector())
             && self.context.check_version(ClusterVersion::VECTORS).is_err();
         let table = self.changeable(id)?;
@@ -205,9 +211,10 @@ impl SystemState {
         let parts = new.differing_parts(sent);
         let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
         let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
-        // A `Greeting` is handled a second time once its changes are chosen, so two greetings could overwrite each
-        // other's results forever. To prevent that, record which parts of the definitions differ only if this greeting
-        // arrived after the last recorded comparison, or if the clock was set back.
+        // A `Greeting` is handled a second time once its changes are chosen. Two greetings with different definitions
+        // could thus overwrite each other's results forever, because each overwrite is a new change that causes another
+        // run. To prevent that, record which parts of the definitions differ only if this greeting arrived after the
+        // last recorded comparison, or if the clock was set back.
         let age_micros = peer.compared_micros.checked_sub(arrived_micros);
         if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
             (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);

@@ -23,7 +23,8 @@ use super::keys::AccessKeys;
 use crate::cluster::items::{Known, access_item, access_key};
 use crate::cluster::{Catalog, Context, Credentials, Rejected, SystemState, Write};
 
-/// The most entries, besides the tags of tables. Every router thread holds all of them.
+/// The most entries that the access list may have, not counting the entries with tables' tags. The limit exists because
+/// every router thread holds all entries.
 const ENTRIES_MAX: usize = 50_000;
 /// The most policies that one access key or role may have. This limit and `TAGS_MAX` bound the work of authorizing a
 /// request.
@@ -36,9 +37,10 @@ const ROTATION_SECONDS: u64 = 2 * SESSION_SECONDS_MAX;
 /// How long a resource policy that was sent with CreateTable is kept while its table does not exist yet. The policy is
 /// stored before the table, so that the table is never without it.
 const CREATION_MILLIS: u64 = 60_000;
-/// How long a CreateTable's policy keeps another CreateTable from replacing it.
+/// How long a resource policy that one CreateTable has stored for its future table cannot be replaced by another
+/// CreateTable for the same table name.
 const RESERVED_MILLIS: u64 = 10_000;
-/// The most tables whose tags one call of [`settle`] copies.
+/// The most tables whose tags one call of [`settle`] copies from the table catalog into the access list.
 const TAGGED_AT_ONCE: usize = 256;
 /// How long a resource policy that was restored from the archive is kept while its table does not exist yet.
 const RESTORE_MILLIS: u64 = 7 * 86_400_000;
@@ -93,8 +95,9 @@ impl Credentials {
     }
 
     /// Encodes `change`, an entry of the access list from the archive, as an item of the system group for a restore.
-    /// `stored` is the entry's existing item, if any. Returns None if that item is at least as new. `keys` is the item
-    /// `/keys`, which names the cluster key with which the entry's secrets are encrypted.
+    /// `stored` is the entry's existing item, if any. Returns None if that item is at least as new. `keys` is the
+    /// system group's item `/keys`. That item names the active *cluster key*, the encryption key with which the entry's
+    /// secrets are stored.
     pub fn restored_change(
         node: &NodeEncryption,
         [keys, stored]: [Option<Known>; 2],
@@ -144,8 +147,10 @@ impl Credentials {
         count >= ENTRIES_MAX && count - self.access.entries(Entry::TAGS).count() >= ENTRIES_MAX
     }
 
-    /// The changes that make the access list's tags those of the catalog. A cluster without policies and roles needs
-    /// none. Both lists are walked once, by name, because every poll for keys runs this.
+    /// Returns the changes that bring the access list's copy of the tables' tags up to date with the table catalog.
+    /// Each change has an entry's name and its new content, or None to delete the entry. A cluster without policies and
+    /// roles needs no tags in its access list. This function runs whenever a router polls for access keys, so it must
+    /// be cheap: it walks the catalog and the access list only once, both in the order of table names.
     fn changed_tags(&self, catalog: &Catalog) -> Vec<(String, Option<Entry>)> {
         let is_needed = ["policy/", "role/", "table/"]
             .iter()
@@ -263,8 +268,8 @@ impl Credentials {
     }
 
     /// Parses a policy, and records the current id of each user and role that it names as a principal. Fails if a
-    /// principal does not exist. If the policy belongs to a role that is just being stored, `own` has that role's entry
-    /// name and id, so that the policy can name the role itself.
+    /// principal does not exist. `own` is set if the policy belongs to a role that is not stored yet. It has that
+    /// role's entry name and id, so that the policy can name the role itself.
     fn document(
         &self,
         text: String,
@@ -431,8 +436,8 @@ impl Credentials {
             }
             (new, Some(old)) => new == old,
         };
-        // Fail if the cluster has a different entry of this name. If that entry were kept, the restored access keys
-        // would be subject to other rules than when they were archived.
+        // Fail if the cluster has a different entry of this name. Silently keeping that entry could give the restored
+        // access keys other permissions than they had when they were archived.
         if is_equal {
             Ok(None)
         } else {
@@ -477,9 +482,11 @@ fn table_id(catalog: &Catalog, resource: &Resource) -> Option<u64> {
     catalog.named(&resource.table).map(|it| it.id.0)
 }
 
-/// Whether a new table of this name would get exactly the policy that its creator has stored, whose revision is
-/// `revision`. Otherwise the table would inherit the policy of another CreateTable, or would lack its own. A restored
-/// policy is meant for any table of its name.
+/// Whether a table called `name` may be created now, because it would get exactly the resource policy that its creator
+/// intends. CreateTable stores its policy under the table's name before it creates the table. `revision` is the
+/// revision of that policy, or None if the request has no policy. Returns false if the table would inherit the policy
+/// of another CreateTable, or would lack its own. A policy that was restored from the archive is meant for any table of
+/// its name, so a request without a policy may inherit it.
 pub fn may_create(
     state: &SystemState,
     name: &str,
@@ -496,12 +503,14 @@ pub fn may_create(
     }
 }
 
-/// Moves the keys of earlier cluster versions, and lets tags and resource policies follow their tables: a policy binds
-/// to the table that it has awaited, and ends with its table.
+/// Brings the access list up to date. Moves any access keys out of the item `/keys`, where earlier cluster versions
+/// stored them. Copies the tables' tags into the access list. Attaches each resource policy that was stored before its
+/// table to that table, once the table exists. Deletes a resource policy if its table is gone, or was not created in
+/// time.
 pub fn settle(state: &mut SystemState, now: Nanos) {
     let SystemState { credentials, context, catalog, .. } = state;
-    // Moving the access keys fails if this leader lacks the cluster key that encrypts their secrets. A later leader
-    // that has the cluster key then moves them.
+    // Moving the access keys fails if this leader lacks the *cluster key*, the encryption key for their stored secrets.
+    // A later leader that has the cluster key then moves them.
     if context.check_version(ClusterVersion::POLICIES).is_err()
         || credentials.move_keys(context, now).is_err()
     {
@@ -611,7 +620,8 @@ pub fn run(
             };
             let document = credentials.document(text, PolicyKind::Resource, None)?;
             let stored = credentials.resource_policy(&resource);
-            // A concurrent CreateTable has stored its policy, and its table must not get this one.
+            // Whether another CreateTable has just stored the policy `it` for a table of the same name. That policy
+            // must not be replaced yet, or the other request's table would get this request's policy.
             let is_reserved = |it: &ResourcePolicy| {
                 matches!(it.owner, Owner::Awaited(_))
                     && context.unix_millis(now) < it.revision_id + RESERVED_MILLIS

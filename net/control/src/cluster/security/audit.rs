@@ -1,9 +1,10 @@
 //! Appends to the audit log, whose records are items of the system group.
 //!
-//! A log entry writes only one item, so a change and a separate audit record cannot be written atomically. Instead, the
-//! item that a request changes carries the request's record in its attribute `audit`. The next entries then *file* the
-//! record: they store it as an item of its own. A new leader that finds an unfiled record files it before any other
-//! write. No change is therefore chosen without its record, and no record of a change without that change.
+//! An entry of the system group's Paxos log writes only one item, so a change and a separate audit record cannot be
+//! written atomically. Instead, the item that a request changes carries the request's record in its attribute `audit`.
+//! The next entries then *file* the record: they store it as an item of its own. A new leader that finds an unfiled
+//! record files it before any other write. No change is therefore chosen without its record, and no record of a change
+//! without that change.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,8 @@ use crate::cluster::{Context, Write, system_key};
 /// The number of records that each of the two audit logs keeps. One log has the accepted changes, and the other has the
 /// denied and failed requests.
 pub(crate) const RECORDS_MAX: u64 = 50_000;
-/// The time that each audit record of a denied or failed request counts against the rate limit. A cluster thus records
-/// at most five such requests a second.
+/// The rate limit for audit records of denied or failed requests, as the average time between two such records. A
+/// cluster thus records at most five such requests a second.
 const REFUSAL_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const ATTRIBUTE: &str = "audit";
 
@@ -39,7 +40,8 @@ pub struct Auditing {
     /// The newest audit record found in the attribute `audit` of any item. Used only while a new leader loads the
     /// items.
     carried: Option<Record>,
-    /// The id of the last batch of audit records that each shard has sent for each log, to recognise a repeated batch.
+    /// For each shard and each of the two audit logs, the id of the last batch of records that was accepted from that
+    /// shard. The id is kept to recognise a repeated batch.
     batches: BTreeMap<(Peer, Log), u64>,
     /// The time before which the rate limit admits no further records of denied or failed requests.
     refusals_at: Nanos,
@@ -87,8 +89,9 @@ impl Auditing {
 }
 
 impl Context {
-    /// Attaches the current request's audit record to the request's first write. That is the first write in the queue
-    /// that later requests can see (`shows`), because no such write was queued when the request began.
+    /// Attaches the current request's audit record to the request's first write. Only writes whose effect later
+    /// requests can see (`shows`) count. No such write was queued when the request began, so the first one in the queue
+    /// belongs to this request.
     pub fn bind_request(&mut self) {
         if self.audit.request.is_some()
             && let Some(write) = self.writes.iter().find(|it| it.shows && it.item.is_some())
@@ -124,9 +127,11 @@ impl Context {
         self.file(unfiled.into_iter().collect());
     }
 
-    /// Queues the writes for a batch of audit records that the shard `from` has sent. Does nothing while writes that
-    /// later requests can see are queued, or if the batch exceeds the rate limit for denials. Returns true only if the
-    /// batch is empty, or an earlier call has already queued it. So the call that queues the batch returns false.
+    /// Queues the writes for a batch of audit records that the shard `from` has sent. `id` identifies the batch. Does
+    /// nothing while a change that later requests can see is still queued. Also does nothing if the batch has denied or
+    /// failed requests, and their rate limit admits none yet. Returns true only if the batch is empty, or an earlier
+    /// call has already queued it. The call that queues the batch returns false, so the batch is confirmed only by a
+    /// later call.
     pub fn file_batch(&mut self, from: Peer, id: u64, records: Vec<Record>, now: Nanos) -> bool {
         let Some(log) = records.first().map(Record::log) else { return true };
         if self.audit.batches.get(&(from, log)) == Some(&id) {

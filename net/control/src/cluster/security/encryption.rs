@@ -3,10 +3,10 @@
 //!
 //! A cluster key becomes active when it is the last key in every node's key file, so no node writes what another cannot
 //! read. In a cluster of three or more nodes, the activation may proceed although one node is silent. If that node
-//! returns without the key, it serves items but uploads nothing to the archive. Secrets are *wrapped* (encrypted with
-//! the cluster key) when their items are written, and unwrapped when they are loaded. A system group leader that lacks
-//! the cluster key keeps the secrets wrapped. Such a leader can list and remove the entries that have secrets, but it
-//! can neither send a secret nor add one. It transfers its leadership to a node with the key if it can.
+//! returns without the key, it still serves reads and writes, but uploads nothing to the archive. Secrets are *wrapped*
+//! (encrypted with the cluster key) when their items are written, and unwrapped when they are loaded. A system group
+//! leader that lacks the cluster key keeps the secrets wrapped. Such a leader can list and remove the entries that have
+//! secrets, but it can neither send a secret nor add one. It transfers its leadership to a node with the key if it can.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,12 +27,14 @@ use crate::rights::Policy;
 
 const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
                            key file, and restart the node (see `forebay admin encryption`)";
-/// The error while no cluster key is active. Commands retry a request whose error ends in "try again".
+/// The error for a request that would store a secret while the nodes have key files, but no cluster key is active yet.
+/// The message ends in "try again", because the operator's commands retry a request whose error ends that way.
 const KEY_NOT_ACTIVE: &str = "no cluster key is active until all nodes run with the same key file (see `forebay admin \
                               encryption`); try again";
 
-/// How long the activation of a cluster key waits for the one node that has not reported its keys. The wait is needed
-/// because a new leader has no reports yet, even from healthy nodes.
+/// How long the activation of a cluster key waits for a node that has not reported its keys, before it proceeds without
+/// that node. At most one node may be left out. The wait is needed because a new leader of the system group has no
+/// reports yet, even from healthy nodes.
 const SILENCE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
 /// A node's encryption settings, as it read them at its start.
@@ -93,14 +95,16 @@ impl Secrets for Pairings {
     }
 }
 
-/// The access keys, pairings and certificate rights, and the cluster keys that wrap their secrets.
+/// The system group's security state: the access keys and policies, the connection details of other regions
+/// (*pairings*), and the rights of certificates. It also has the cluster keys, which encrypt the stored secrets.
 #[derive(Debug, Default)]
 pub struct Credentials {
     pub(crate) access_keys: AccessKeys,
     pub(super) access: AccessList,
     pub(crate) pairings: Pairings,
-    /// The paired regions that have contacted this leader. The set is kept only in memory. If it were stored, a clone
-    /// of the cluster would inherit it, and would send writes to those regions.
+    /// The other regions that have contacted this leader of the system group. The cluster sends writes to a region only
+    /// after that region has contacted it. A clone of the cluster that runs at other addresses is never contacted, and
+    /// so sends nothing. The set is kept only in memory, because a clone would inherit a stored set.
     pub(in crate::cluster) contacts: BTreeSet<String>,
     /// The rights of certificates, including changes that are not chosen yet.
     pub policy: Arc<Policy>,
@@ -169,11 +173,11 @@ impl Credentials {
         if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
     }
 
-    /// Whether another cluster key may become active. It may not while this leader cannot decrypt some secret. Nor may
-    /// it while the archive is on and this node's key file lacks the active key, because that file may have been
-    /// installed by mistake. If a key from a wrong file became active, new archive objects would be encrypted with it,
-    /// and would be unreadable once the operator put the right file back. Those objects could not be written again,
-    /// because the change feeds would already have dropped their records.
+    /// Whether another cluster key may become active. No other key may while this leader cannot decrypt some secret.
+    /// Nor may one while the archive is on and this node's key file lacks the active key, because that file may have
+    /// been installed by mistake. If a key from a wrong file became active, new archive objects would be encrypted with
+    /// it, and would be unreadable once the operator put the right file back. Those objects could not be written again,
+    /// because partitions discard their change records once the records are archived.
     fn may_replace_key(&self, archiving: &Archiving) -> bool {
         let own = self.node.keys.ids();
         let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));

@@ -14,8 +14,8 @@ use crate::cluster::{Archiving, Context, Credentials, Rejected};
 /// The content of the system group's item with the access keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKeys {
-    /// A number that grows with every change. It follows the wall clock, so that a recreated cluster does not repeat a
-    /// revision that routers still hold.
+    /// A number that grows with every change, by which routers notice that their copy of the keys is outdated. It
+    /// follows the wall clock, so that a recreated cluster does not repeat a revision that routers still hold.
     pub revision: u64,
     /// The keys, in the order of their creation. From cluster version 17 on, they move to the access list.
     pub keys: Vec<AccessKey>,
@@ -70,7 +70,8 @@ impl Credentials {
         if next == self.access_keys { Ok(()) } else { self.store_keys_item(context, next, now) }
     }
 
-    /// Sets whether routers recognise an SDK's retries by their invocation ids, for requests with the access key `id`.
+    /// Sets whether routers recognise an AWS SDK's retries of a request, so that the request takes effect only once. An
+    /// SDK sends the same invocation id with each attempt. The setting applies to requests with the access key `id`.
     /// Writes nothing if the key already has that setting.
     pub fn set_retry_ids(
         &mut self,

@@ -7,7 +7,8 @@ use crate::cluster::items::{RIGHTS_KEY, json_item};
 use crate::cluster::{Context, Credentials};
 use crate::rights::Policy;
 
-/// The maximum size of the policy. The rest of the item is reserved for an audit record.
+/// The maximum size of the policy. The rest of the item's size limit is reserved for the audit record of the change,
+/// which is stored in the same item.
 const POLICY_BYTES_MAX: usize = 384 * 1024;
 
 impl Credentials {

@@ -23,9 +23,10 @@ use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemSta
 /// The first and the longest interval at which a table's `CapacityNotice` is resent.
 const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
 
-/// The most partitions that a table may have for its `CapacityNotice` to include the sum of their weights, by which
-/// shards share out the table's capacity. Summing more weights would stall the shard. In a larger table, each shard
-/// leads so many partitions that sharing the capacity by the number of partitions is just as accurate.
+/// The most partitions that a table may have for its `CapacityNotice` to include the sum of their weights. A
+/// partition's weight depends on the width of its key range, and shards divide the table's capacity in proportion to
+/// the weights. Summing more weights would block the event loop for too long. In a larger table, each shard leads so
+/// many partitions that dividing the capacity by the number of partitions is just as accurate.
 const WEIGHED_PARTITIONS_MAX: usize = 4096;
 
 /// A table's capacity, as the system group's leader sends it to the shards.
@@ -35,10 +36,13 @@ pub struct CapacityNotice {
     pub capacity: Capacity,
     /// The table's number of partitions.
     pub partitions: u64,
-    /// The sum of the partitions' [`partition_weight`]s. Older releases do not send it.
+    /// The sum of the partitions' [`partition_weight`]s. None if the table has more than `WEIGHED_PARTITIONS_MAX`
+    /// partitions, or if an older release has sent the notice.
     pub weight: Option<u64>,
-    /// See [`Throughput::on_demand_max`].
+    /// The most read and write units a second while the table is in on-demand mode; 0 means that no maximum is set. See
+    /// [`Throughput::on_demand_max`].
     pub on_demand_max: [u64; 2],
+    /// The number of equal partitions into which the table is split in advance, for the traffic that its user expects.
     /// See [`Throughput::warm_partitions`].
     pub warm_partitions: u64,
     /// An upper bound on the burst capacity that remains from the table's creation, in seconds of its provisioned rate.
@@ -46,8 +50,8 @@ pub struct CapacityNotice {
     pub initial_burst_seconds: u64,
 }
 
-/// Whether the table's shards need a [`CapacityNotice`]. They do if the table has a capacity setting, or if its
-/// partitions are to be split in advance for a warm throughput.
+/// Whether the table's shards need a [`CapacityNotice`]. They do if the table has a capacity setting. They also do if
+/// its partitions are to be split in advance, for the traffic that its user expects (DynamoDB's *warm throughput*).
 pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
     record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
 }

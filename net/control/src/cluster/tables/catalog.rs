@@ -21,15 +21,16 @@ use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::compat::InlineTables;
 use crate::cluster::{Context, Placement};
 
-/// A partition's record, and the version of it that is durable in the system group.
+/// A partition's record as it is in memory, and how much of that record the system group has stored durably.
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub record: PartitionRecord,
-    /// The slot, in the partition's own log, of the newest membership that the system group has stored durably. So no
-    /// later leader of the system group can see an earlier membership, and create its members again.
+    /// The slot, in the partition's own log, of the newest membership that the system group has stored durably. No
+    /// later leader of the system group can load an earlier membership. So none can order the members of an earlier
+    /// membership to be created again.
     pub written: Slot,
-    /// The epoch of the key range that is durable in the system group. A partition's epoch rises whenever its range
-    /// changes. 0 until the partition's first record is chosen.
+    /// The epoch of the partition's key range, as the system group has stored it durably. The epoch is a version
+    /// number, which rises whenever the range changes. 0 until the partition's first record is chosen.
     pub recorded: u64,
 }
 
@@ -102,8 +103,9 @@ impl Partitions {
         self.list.binary_search_by(|it| it.record.range.first().cmp(range.first())).ok()
     }
 
-    /// Replaces the partition that has the same first key as `new`, and a lower epoch, by `new`. Returns the index and
-    /// the old record, or None if there is no such partition.
+    /// Replaces a partition's record by `new`, if the record has the same first key as `new` and a lower epoch. The
+    /// epoch is the version number of the key range. Returns the partition's index and its old record, or None if there
+    /// is no such partition.
     pub fn replace(&mut self, new: &PartitionRecord) -> Option<(usize, PartitionRecord)> {
         let at = self.beginning_like(&new.range).filter(|at| self.get(*at).epoch < new.epoch)?;
         let record = PartitionRecord { range: self.get(at).range.clone(), ..new.clone() };
@@ -121,8 +123,9 @@ impl Partitions {
     /// partition.
     pub fn settle(&mut self) -> bool {
         if self.breaks > 0 {
-            // A group can be listed twice, or the list can be out of order, after an interrupted migration or split.
-            // The order can also be wrong if several partitions begin within the same key hash.
+            // A group can be listed twice, or the list can be out of order, after an interrupted split, or an
+            // interrupted migration from the old table format (module `compat`). The order can also be wrong if several
+            // partitions begin within the same key hash.
             let mut all: BTreeMap<GroupId, PartitionRecord> = BTreeMap::new();
             for Partition { record, .. } in std::mem::take(self).list.into_iter().map(|of| *of) {
                 let known = all.get(&record.group);
@@ -196,7 +199,8 @@ pub struct Table {
     pub partitions: Partitions,
     /// The status in the most recent write of the table's item. It takes effect when that write is chosen.
     pub(crate) logged: TableStatus,
-    /// Whether the table's item is in the old format, which contains the partitions.
+    /// Whether the table's item has the format from before cluster version 3, in which it also contains the records of
+    /// all the table's partitions.
     pub(crate) is_inline: bool,
 }
 
@@ -326,8 +330,9 @@ impl Catalog {
         self.find(group).map_or(0, |(table, index)| table.partitions.list[index].recorded)
     }
 
-    /// Notes that the group's record, with this membership slot and this epoch, is now chosen in the system group.
-    /// Returns whether it is the first record of the group to be chosen.
+    /// Notes that the system group has chosen a write of the group's partition record. `slot` is the slot of the
+    /// record's membership in the group's own log, and `epoch` is the version number of its key range. Returns whether
+    /// this is the first record of the group to be chosen.
     pub fn write(&mut self, group: GroupId, slot: Slot, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
         partition.written = slot.max(partition.written);
@@ -336,8 +341,8 @@ impl Catalog {
         is_first
     }
 
-    /// Raises the epoch of the group's key range to `epoch`, after a split has changed that range. Returns false if the
-    /// epoch was already at least as high.
+    /// Raises the epoch, the version number of the group's key range, to `epoch` after a split has changed that range.
+    /// Returns false if the epoch was already at least as high.
     pub(crate) fn raise(&mut self, group: GroupId, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
         let is_changed = epoch > partition.record.epoch;
@@ -414,8 +419,9 @@ impl Catalog {
     pub fn describe(&self, context: &Context, table: TableId) -> Option<TableDescription> {
         let mut description = self.get(table).map(Table::describe)?;
         // Reduce each partition's shard number modulo the lowest shard count of any node, so that every node has a
-        // shard with that number. A client fails if none of the nodes that it knows has such a shard. A node with more
-        // shards redirects the client to the right shard.
+        // shard with that number. Without the reduction, a client would fail if none of the nodes that it knows had a
+        // shard with the partition's number. If the reduced number names the wrong shard on a node with more shards,
+        // that node redirects the client.
         let common = context.shard_count().max(1) as u16;
         description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
         Some(description)
@@ -471,15 +477,16 @@ impl Catalog {
         placement.set_table(record.group, record.table);
     }
 
-    /// The throughput settings of the index that a derived table holds.
+    /// The throughput settings of the index whose rows are stored in the internal table that `derived` describes.
+    /// Returns the default settings if that table holds streams instead of an index.
     pub(crate) fn throughput_of(&self, derived: &Derived) -> Throughput {
         let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
         index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
     }
 
-    /// Whether the table is [`HOME_TABLE`], which holds the decisions of transactions, and is being deleted in order to
-    /// be replaced. False if the deletion only cancels the table's creation, because such a table has no transactions
-    /// to finish.
+    /// Whether the table is [`HOME_TABLE`], the hidden table that holds the decisions of transactions, and is being
+    /// deleted in order to be replaced by a new one. False if the deletion only cancels the table's creation, because a
+    /// table that was never active has no transactions to finish.
     pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
         self.get(id).is_some_and(|it| {
             it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()

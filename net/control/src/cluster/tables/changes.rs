@@ -9,14 +9,15 @@
 //! founded in batches called *parts*, a few parts at a time. Orders to other nodes can be lost, so they are repeated
 //! until all shards have responded. A table is active when a majority of each group's initial members exist.
 //!
-//! **Rule (no wait for a minority).** A deletion does not wait for unreachable shards. Once none of a deleted table's
-//! groups can have a quorum, the table is [retired](crate::cluster::archive::retired), which frees its name for a new
-//! table. The table's record stays until all shards with members have confirmed that they dropped them. Because the
-//! record stays, every later leader of the system group repeats the drop order to a node that was absent.
+//! **Rule (no wait for a minority).** A deletion does not wait for unreachable shards that hold only a minority of each
+//! group's members. Once none of a deleted table's groups can have a quorum, the table is
+//! [retired](crate::cluster::archive::retired), which frees its name for a new table. The table's record stays until
+//! all shards with members have confirmed that they dropped them. Because the record stays, every later leader of the
+//! system group repeats the drop order to a node that was absent.
 //!
-//! A shard that has lost its WAL may have to decline to create its members, because it may have created them before,
-//! and a member id must never be reused. If a group can then have no majority, the creation is cancelled: the table is
-//! deleted, and the client is told to create it again.
+//! A shard that has lost its WAL may have to decline to create its members. It may have created them before the loss,
+//! and a member that has forgotten its Paxos promises must never vote under the same id again. If a group can then have
+//! no majority, the creation is cancelled: the table is deleted, and the client is told to create it again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -37,8 +38,8 @@ use crate::cluster::{
     Answer, Chosen, Context, Order, Placement, SLICE, SystemState, Write, node_of,
 };
 
-/// The most partitions that one order to create members covers. The limit applies only to tables whose partitions are
-/// stored as separate items of the system group.
+/// The most partitions that one order to create members covers. The limit does not apply to a table in the old format,
+/// whose item contains the records of all its partitions: such a table is created with one order to each shard.
 const PART: usize = 16;
 /// The most batches of one table's partitions (`Part`s) that are being created at a time.
 const PARTS_AT_ONCE: usize = 16;
@@ -53,7 +54,7 @@ const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
 /// confirmed.
 const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
 
-/// The time at which the order to create or drop one batch of a table's partitions (a `Part`) is repeated.
+/// A timer for repeating the order to create or drop one batch of a table's partitions (a `Part`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Due {
     at: Nanos,
@@ -62,7 +63,7 @@ struct Due {
 }
 
 /// A batch of adjacent partitions that are created with one order to each shard. It is identified by the group of its
-/// first partition. A deletion has a single part, for the entire table.
+/// first partition. A deletion has a single part for the entire table, whose key is the placeholder `GroupId::SYSTEM`.
 #[derive(Debug, Default)]
 struct Part {
     /// The index, within the table, of the part's first partition. `len` is the number of partitions in the part.
@@ -70,18 +71,20 @@ struct Part {
     len: usize,
     /// The shards that have not confirmed the order.
     waits_for: Vec<Peer>,
-    /// The shards that will never create their members.
+    /// The shards that have declined the order to create their members, because they may have created them before they
+    /// lost their WAL.
     declined: Vec<Peer>,
     /// When the order was last sent to all shards with initial members.
     asked_at: Nanos,
-    /// In a creation, whether each group has a majority of its initial members. In a deletion, whether no group has a
-    /// quorum.
+    /// Whether enough shards have confirmed the order. In a creation, enough means that each group has a majority of
+    /// its initial members. In a deletion, it means that no group can have a quorum any more.
     enough: bool,
     pause_nanos: u64,
     again_at: Nanos,
 }
 
-/// A creation or deletion in progress, or an active table whose groups lack some initial members.
+/// The state of one table's creation or deletion. A creation is still tracked after the table has become active, while
+/// its groups lack some of their initial members.
 #[derive(Debug, Default)]
 pub struct Change {
     /// Whether a client is waiting for the response to this creation or deletion.
@@ -97,8 +100,9 @@ pub struct Change {
     lacking: usize,
     /// Whether the write that ends the change has been queued.
     finished: bool,
-    /// Each shard's incarnation when it was first ordered to create members of this table. None if an earlier leader of
-    /// the system group may have sent such orders, so that these incarnations are unknown.
+    /// Each shard's incarnation (the restart counter of its WAL) when the shard was first ordered to create members of
+    /// this table. None if an earlier leader of the system group may have sent such orders, so that these incarnations
+    /// are unknown.
     first_incarnations: Option<BTreeMap<Peer, u64>>,
 }
 
@@ -150,7 +154,7 @@ impl Changes {
     }
 
     /// Sends the create or drop order for one `Part` of the table to the shards that have not confirmed it. `first` is
-    /// the group of the part's first partition.
+    /// the part's key: the group of its first partition, or `GroupId::SYSTEM` in a deletion.
     fn order(&self, context: &mut Context, catalog: &Catalog, id: TableId, first: GroupId) {
         let (Some(change), Some(table)) = (self.by_table.get(&id), catalog.get(id)) else {
             return;
@@ -167,9 +171,10 @@ impl Changes {
     }
 
     /// Returns the earliest incarnation of the shard `to` that may have received an order to create this table's
-    /// members, or 0 if that is unknown. The caller is about to send such an order, and knows that the shard's
-    /// incarnation is at least `heard`. **Rule (identity).** A member id must never be reused. So a shard that has lost
-    /// its WAL creates the members only if this value shows that no earlier incarnation was asked to.
+    /// members, or 0 if that is unknown. An incarnation is a value of the shard's restart counter. The caller is about
+    /// to send such an order, and knows that the shard's incarnation is at least `heard`. **Rule (identity).** A member
+    /// that has lost its data must never be created again under the same id. So a shard that has lost its WAL creates
+    /// the members only if the returned value shows that it received no such order before the loss.
     pub fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
         let first = self.by_table.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
         first.map_or(0, |first| *first.entry(to).or_insert(heard))
@@ -226,8 +231,8 @@ impl Changes {
     }
 
     /// Advances a table's deletion. Once all shards have dropped their members, queues the removal of the table's
-    /// record. Returns true only once: when it first finds that some members remain, but that none of the table's
-    /// groups can have a quorum.
+    /// record. Returns true at most once for a deletion: in the first call that finds that some members remain, but
+    /// that none of the table's groups can have a quorum. The caller can then free the table's name.
     fn advance_drop(
         &mut self,
         context: &mut Context,
@@ -256,8 +261,8 @@ impl Changes {
             if may_have_quorum(record, &part.waits_for) {
                 return false;
             }
-            // The group has no quorum left. Remove it from placement, so that placement does not try to repair it, and
-            // no drain waits for it.
+            // The group has no quorum left. Stop tracking it in `placement`, which would otherwise try to replace its
+            // dropped members, and would make the drain of a node wait for it.
             placement.forget(record.group);
             change.next += 1;
         }
@@ -277,8 +282,9 @@ impl Changes {
     }
 
     /// Resends one drop order to each shard that still holds a deleted table whose groups have no quorum. Shards that
-    /// were removed from the cluster get no order. For those, the function returns a limited number of (table, shard)
-    /// pairs, which the caller treats as confirmed.
+    /// were removed from the cluster get no order, because they will never confirm. For each removed shard, the
+    /// function instead returns up to `SLICE` pairs of a table and that shard. The caller treats each pair as a
+    /// confirmed drop.
     fn remind_holders(&mut self, context: &mut Context, now: Nanos) -> Vec<(TableId, Peer)> {
         let mut void = Vec::new();
         if self.undropped.is_empty() || now < self.remind_at {
@@ -296,8 +302,8 @@ impl Changes {
         void
     }
 
-    /// Notes that the shard has dropped the table. If the table was among the shard's entries in `undropped`, sends the
-    /// shard the drop order for its next table there.
+    /// Notes that the shard `from` has dropped the table. If `undropped` listed the table for that shard, sends the
+    /// shard the drop order for the next table in that list.
     fn note_dropped(&mut self, context: &mut Context, id: TableId, from: Peer) {
         let Some(tables) = self.undropped.get_mut(&from) else { return };
         if !tables.remove(&id) {
@@ -311,8 +317,9 @@ impl Changes {
     }
 }
 
-/// Whether the group might still choose an entry with only its members on `shards`, which must be sorted. The record
-/// may lack the latest membership change, so any two members on different nodes count as a possible quorum.
+/// Whether the group might still have a quorum among its members on `shards`, which are the shards that have not
+/// confirmed the drop. `shards` must be sorted. `record` may lack the group's latest membership change, so any two
+/// members on different nodes count as a possible quorum.
 fn may_have_quorum(record: &PartitionRecord, shards: &[Peer]) -> bool {
     let configuration = &record.members.configuration;
     let remains = |member: &Member| shards.binary_search(&member.peer).is_ok();
@@ -337,8 +344,8 @@ fn all_founders(table: &Table, at: usize, len: usize) -> Vec<Peer> {
     peers
 }
 
-/// Whether each group of `part` has a majority of its initial members on shards that `counts` selects, and that have
-/// not declined to create them.
+/// Whether each group of `part` has a majority of its initial members on shards that count. A shard counts if `counts`
+/// returns true for it, and it has not declined to create its members.
 fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) -> bool {
     table.partitions.some(part.at, part.len).all(|partition| {
         let made = founders(partition)
@@ -605,8 +612,8 @@ impl SystemState {
         tracing::warn!(
             "cancelling the creation of table {name}: too many of its nodes have lost data"
         );
-        // The deletion must not wait for the archive to read the table's last writes, because the archive cannot read a
-        // group without a quorum.
+        // A deletion normally waits until the table's last writes are archived. This one must not, because the archive
+        // cannot read from a group without a quorum.
         table.settings.archive_disabled = true;
         self.delete(id);
         self.changes.by_table.get_mut(&id)?.is_cancelled = true;
@@ -631,8 +638,9 @@ impl SystemState {
                 return;
             }
             if context.check_version(ClusterVersion::COMPLETENESS).is_err() {
-                // Older releases cannot load a deleted table that has released its name. So respond to the client, but
-                // keep the name until all members are dropped.
+                // With this cluster version, nodes may run older releases, which cannot load a deleted table that has
+                // given up its name. So respond to the client, but let the table keep its name until all members are
+                // dropped.
                 return changes.answer(context, catalog, id);
             }
             // Record that the deletion has nothing left to wait for. Otherwise, if archiving is turned on meanwhile,
@@ -657,8 +665,8 @@ impl SystemState {
             let founded = change.parts.is_empty();
             let active =
                 TableRecord { status: TableStatus::Active, founded, ..table.record.clone() };
-            // Update only `founded` in memory now. The table's status in memory becomes `Active` only when the write
-            // below is chosen.
+            // Update only `founded` in memory now, which says whether all initial members of the table's groups exist.
+            // The table's status in memory becomes `Active` only when the write below is chosen.
             self.catalog.get_mut(id).expect("just found").record.founded = founded;
             return self.write_table(&active, Some(Chosen::Active(id)));
         }

@@ -23,8 +23,9 @@ pub(crate) struct InlineTables {
     taken: Option<(TableId, usize)>,
     /// Tables whose items have to be rewritten, because the membership of one of their partitions has changed.
     pub(super) dirty: BTreeSet<TableId>,
-    /// For each table whose item is being written: the group, membership slot and epoch of each partition in that
-    /// write. The entry is removed when the write is chosen.
+    /// For each table whose item is being written: one tuple for each partition in that write. The tuple has the
+    /// partition's group, the log slot of its membership, and the epoch (version number) of its key range. The entry is
+    /// removed when the write is chosen.
     writing: BTreeMap<TableId, Vec<(GroupId, Slot, u64)>>,
     written_at: Nanos,
 }

@@ -62,7 +62,8 @@ impl Creation {
         };
         let shard = members.first().map(|(peer, _)| peer.shard()).unwrap_or_default();
         if context.topology.is_none() {
-            // A standalone shard chooses its member's id itself.
+            // A standalone node's partition record lists no members, because the shard chooses its only member's id
+            // itself.
             members.clear();
         }
         let founder = |(peer, az)| Founder { id: MemberId(context.random() | 1), peer, az };
@@ -183,9 +184,10 @@ impl Creations {
             || context.writes.iter().any(begins)
     }
 
-    /// The priority with which a write of the system group may use the disk's reserved space. **Rule (free space).** A
-    /// full disk rejects only the writes that create a table. All other writes get the highest priority: writes are
-    /// logged in order, so one that waited for space would block a table's deletion behind it.
+    /// Returns how much of a nearly full disk's reserved space a write of the system group may use.
+    /// **Rule (free space).** A write that frees space must always find space. So a full disk rejects only the writes
+    /// that create a table, and all other writes may use the entire reserve. That includes writes that free nothing:
+    /// writes are logged in order, so one that waited for space would block a table's deletion behind it.
     pub fn claim_of(&self, context: &Context, write: &Write) -> Claim {
         let creates = matches!(write.then, Some(Chosen::Creating(_)))
             || write.then.is_none() && self.begins(context, write.table);

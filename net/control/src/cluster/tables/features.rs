@@ -1,4 +1,6 @@
-//! Keeps each table's [derived tables](forebay_core::derived) in line with its features: indexes and streams.
+//! Keeps each table's [derived tables](forebay_core::derived) in line with its features: indexes and streams. A
+//! *derived table* is an internal table that holds one index, or the streams, of a user's table. The user's table is
+//! called its *base table*.
 //!
 //! ```text
 //!   a base or derived table changes ─► reconcile the base ─► create, update or delete derived tables
@@ -35,14 +37,15 @@ const PARTITIONS_MAX: usize = 64;
 pub struct Deriving {
     /// All derived tables, and all base tables that have or had an index, a stream or TTL.
     listed: BTreeSet<TableId>,
-    /// Pairs of a base table and one of its derived tables.
+    /// Each derived table, as the pair (id of its base table, its own id).
     by_base: BTreeSet<(TableId, TableId)>,
     /// The base tables whose derived tables must be created, updated or deleted now. The base tables in `waiting` are
     /// checked again at `retry_at`.
     due: BTreeSet<TableId>,
     waiting: BTreeSet<TableId>,
     retry_at: Option<Nanos>,
-    /// See [`Deriving::generation`]. The number is odd, so it is never 0.
+    /// A number that changes whenever a table in `listed` changes; see [`Deriving::generation`]. The number is odd, so
+    /// it is never 0.
     generation: u64,
     journal: ChangeOrder<TableId>,
 }
@@ -64,7 +67,8 @@ impl Deriving {
         self.retry_at
     }
 
-    /// Notes that a table was loaded or has changed.
+    /// Notes that a table was loaded or has changed. If the table has or had an index, a stream or TTL, or is a derived
+    /// table, schedules a check that the derived tables match their base table.
     pub fn note(&mut self, id: TableId, settings: &TableSettings) {
         let base = match &settings.derived {
             Some(derived) => {
@@ -76,9 +80,10 @@ impl Deriving {
         };
         self.listed.insert(id);
         self.journal.note(id);
-        // If the changed table is a derived table, and its base table is waiting for a retry, let the base table go on
-        // waiting. The change may be that a full disk has cancelled the derived table's creation. Beginning that
-        // creation again at once would flood the log.
+        // If the changed table is a derived table, and its base table is waiting for a retry, do not check the base
+        // table before that retry is due. The change may be that a full disk has cancelled the derived table's
+        // creation. An immediate check would begin the creation again, which would be cancelled again, and that loop
+        // would flood the log.
         if base == id || !self.waiting.contains(&base) {
             self.due.insert(base);
         }
@@ -156,8 +161,9 @@ impl Creations {
 }
 
 impl SystemState {
-    /// Stores the index coordinator's progress report. The revision of the table's settings is not incremented, so that
-    /// a user's concurrent update does not fail with a conflict.
+    /// Stores a progress report from the index coordinator, the background service that configures partitions for their
+    /// table's indexes and stream. The revision of the table's settings is not incremented. If it were, a user's
+    /// concurrent update of the settings would fail with a conflict.
     pub fn report_progress(&mut self, id: TableId, progress: &Progress) -> Result<(), NotStored> {
         let table = self.changeable(id)?;
         let mut state = table.settings.feature_state.clone();
@@ -220,8 +226,8 @@ impl SystemState {
             table.settings.feature_state = state;
             let record = table.record.clone();
             self.write_table(&record, None);
-            // Update the derived tables at once, so that no response shows an index as ready before its derived table
-            // is ready.
+            // Update the internal tables that hold the indexes at once, instead of in a later turn. Otherwise a
+            // response could show an index as ready while the index's internal table is not marked as ready yet.
             self.reconcile(id);
         }
         Ok(())
@@ -300,8 +306,9 @@ impl SystemState {
                 }
                 continue;
             };
-            // Another table has the derived table's name. If that table is not marked as derived, it is a leftover:
-            // `forebay recover` keeps a derived table even if its settings are lost. Delete it to free the name.
+            // Another table, `holder`, has the name that the derived table needs. If `holder` is not marked as derived,
+            // it is a former derived table that has lost its settings: `forebay recover` keeps such tables. Delete it
+            // to free the name.
             if self.changeable(holder).is_ok_and(|table| table.settings.derived.is_none()) {
                 self.delete(holder);
             }

@@ -1,16 +1,19 @@
-//! Creates the *table of transactions*, an internal table that stores the decisions of transactions, and replaces that
-//! table after one of its partitions has lost its quorum. Each of its partitions is the *home* of some transactions,
-//! which means that it decides whether they commit.
+//! Creates the *table of transactions*, an internal table that records which transactions have committed. Replaces that
+//! table after one of its partitions has lost its quorum. Each of the table's partitions is the *home* of some
+//! transactions, which means that it decides whether they commit. The table also stores the clients' idempotency
+//! *tokens*, by which a retried transaction is recognised.
 //!
 //! ```text
 //!   DELETING ─► each partition stops deciding and completes its commits, or has lost its nodes
 //!            ─► ten minutes, until all tokens have expired ─► dropped ─► created again
 //! ```
 //!
-//! **Rule (lasting home).** Transaction recovery releases a lock if the table that decides the lock's transaction does
-//! not exist. For a committed transaction, that would lose a write. So the table of transactions is not dropped while
-//! any of its partitions that can still serve has an unfinished commit. Until the table is dropped, each new leader of
-//! the system group asks the partitions again whether they have finished.
+//! **Rule (lasting home).** The table of transactions must outlast the unfinished commits of the transactions that it
+//! has decided. A commit is unfinished until every participating partition has written its locked items. Transaction
+//! recovery, which resolves locks that were left behind, releases a lock without writing the item if the deciding table
+//! does not exist. For a committed transaction, that would lose a write. So the table of transactions is not dropped
+//! while any of its partitions that can still serve has an unfinished commit. Until the table is dropped, each new
+//! leader of the system group asks the partitions again whether they have finished.
 
 use std::collections::BTreeMap;
 
@@ -28,20 +31,22 @@ use crate::cluster::{
     Catalog, Context, Creations, Lingering, NewTable, NotStored, Order, SystemState,
 };
 
-/// The most partitions that the table of transactions begins with. Up to this limit, it gets one partition for each
-/// shard of a node. The limit exists because each partition's lease and expiry sweep have a small cost.
+/// The most partitions that the table of transactions begins with. Up to this limit, the table gets one partition for
+/// each shard of a node. The limit exists because each partition has a small running cost: its leader's lease, and the
+/// periodic scan that deletes its expired rows.
 const PARTITIONS_MAX: usize = 64;
 const GROUPS_NAMED_MAX: usize = 16;
 /// The error with which DeleteTable refuses to delete the internal table that stores the decisions of transactions,
 /// while all its partitions have a quorum.
 pub const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
     running nodes; if it has lost data nevertheless, run `forebay admin recover`, or `forebay admin replace-transactions`";
-/// How long the record of a transaction's idempotency token must be kept. A transaction may commit up to 30 s after its
-/// token was registered, so that time is added to `RECEIPT_MICROS`.
+/// How long the record of a transaction's idempotency token must be kept. `RECEIPT_MICROS` is the time after a commit
+/// during which a retry with the same token must be recognised. A transaction may commit up to 30 s after its token was
+/// registered, so those 30 s are added.
 const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
 
 /// The progress of deleting the table of transactions. The table's partitions are dropped only when they have finished
-/// their transactions, and all request tokens have expired.
+/// their transactions, and all the clients' idempotency tokens that they store have expired.
 #[derive(Debug)]
 pub(crate) struct HomeDrain {
     pub table: TableId,
@@ -49,7 +54,8 @@ pub(crate) struct HomeDrain {
     /// The partitions that have finished their transactions, each with the key range that its leader has reported. The
     /// ranges are not taken from the catalog, because the catalog may lack the latest splits.
     drained: BTreeMap<GroupId, KeyRange>,
-    /// The time at which the last partition finished its transactions, or was found to be lost. None until then.
+    /// The time at which the last of the table's partitions finished its transactions, or was found to have lost its
+    /// quorum for good. None until then.
     complete_at: Option<Nanos>,
 }
 
@@ -64,7 +70,8 @@ impl HomeDrain {
 }
 
 impl Creations {
-    /// Creates [`HOME_TABLE`] again, once the deleted table has freed the name. This does not wait for the next
+    /// Creates [`HOME_TABLE`], the table of transactions, again, once the deleted table has freed the name. Normally
+    /// the first transaction that needs the table creates it. A replacement is created without waiting for a
     /// transaction, because released versions of the Rust client keep using the old table's id until they find a new
     /// table.
     pub(crate) fn recreate_home(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
@@ -73,7 +80,8 @@ impl Creations {
         }
     }
 
-    /// Begins to create [`HOME_TABLE`].
+    /// Begins to create [`HOME_TABLE`], the internal table that records which transactions have committed. Returns the
+    /// new table's id.
     pub fn create_home(
         &mut self,
         context: &mut Context,
@@ -92,7 +100,8 @@ impl Creations {
 }
 
 impl Lingering {
-    /// Handles a partition's report that it will decide no more transactions, and has no unfinished commit.
+    /// Handles the report of a partition of the deleted table of transactions. The report says that the partition will
+    /// decide no more transactions, and has no unfinished commit.
     pub fn home_drained(&mut self, partition: PartitionRecord) {
         if let Some(drain) = self.home_drain.as_mut().filter(|it| it.table == partition.table) {
             drain.drained.insert(partition.group, partition.range);
@@ -177,9 +186,9 @@ impl SystemState {
         self.replace_home(id, unix_millis).map(|()| true)
     }
 
-    /// Advances the deletion of the table of transactions, once a second. Repeats the order to stop deciding
-    /// transactions to the table's shards. Drops the table once all its partitions have finished or are lost, and the
-    /// request tokens have expired.
+    /// Advances the deletion of the table of transactions, once a second. Each step again orders the shards with
+    /// replicas of the table to stop deciding transactions. The table is dropped once each of its partitions has
+    /// finished its commits or has lost its quorum for good, and the clients' idempotency tokens have expired.
     pub(crate) fn drain_home(&mut self, now: Nanos) {
         let Some(drain) = self.lingering.home_drain.as_mut().filter(|it| it.due_at <= now) else {
             return;

@@ -1,4 +1,5 @@
-//! Records in the catalog the changes that `forebay admin recover` has made to a table.
+//! Records in the catalog (the system group's list of tables and partitions) the changes that `forebay admin recover`
+//! has made to a table after data loss.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +10,10 @@ use forebay_core::table::TableStatus;
 use crate::cluster::{Chosen, SystemState};
 
 impl SystemState {
-    /// Puts the recovered partition `new` into its table, in place of the partition with the same first key, if there
-    /// is one. None if the table is not active or is in the old format, or if the partition at that key is at least as
-    /// new.
+    /// Puts the recovered partition `new` into its table. If the table has a partition with the same first key, `new`
+    /// replaces that partition. Returns Some if the catalog has `new` afterwards. Returns None if the table is not
+    /// active, or if the table is stored in the old format (one item that also contains the partitions). Also returns
+    /// None if the existing partition's epoch, the version number of its key range, is not lower than that of `new`.
     pub fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
         if self.catalog.find(new.group).is_some() {
             return Some(());
@@ -24,8 +26,9 @@ impl SystemState {
         };
         let (record, definition) = (table.partitions.get(place).clone(), table.record.clone());
         self.catalog.know(&record);
-        // The new partition's item is written before the old one's is deleted. A later leader that finds both items
-        // takes the one with the higher epoch.
+        // The system group stores each partition's record as an item. The new partition's item is written before the
+        // old partition's item is deleted. A later leader of the system group that finds both items takes the one with
+        // the higher epoch (the version number of the key range).
         let then = Chosen::Members(record.group, record.members.slot, record.epoch);
         self.context.write_partition(&record, Some(then));
         if let Some(old) = old {
@@ -40,9 +43,10 @@ impl SystemState {
         Some(())
     }
 
-    /// Resynchronises a table's indexes, stream and replicas in other regions after data loss. `lost` has the affected
-    /// base and derived tables. A table's flag is true if one of its key ranges has lost all its data, and restarts
-    /// empty.
+    /// Resynchronises the indexes and the stream of the table `base`, and its replicas in other regions, after data
+    /// loss. `lost` lists the tables that have lost data: `base` itself, or the internal tables that hold its indexes
+    /// and its stream. The flag beside a table's id is true if one of that table's key ranges has lost all its data,
+    /// and restarts empty.
     pub fn resync(&mut self, base: TableId, lost: &BTreeSet<(TableId, bool)>, now_micros: u64) {
         let Some(mut state) = self.catalog.settings(base).map(|it| it.feature_state.clone()) else {
             return;

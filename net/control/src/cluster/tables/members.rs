@@ -1,8 +1,10 @@
 //! Records each partition's members in the system group, as the groups' leaders report them.
 //!
-//! Each group's own log is the authority on its membership, and a report from a later slot replaces the system group's
-//! record. A shard may drop a removed member only when that record is at least as new as the configuration that
-//! excludes the member. Otherwise, the outdated record could cause a replaced initial member to be created again.
+//! Each group's own log is the authority on its membership. The system group keeps a record of that membership, and
+//! replaces the record when a leader reports a membership from a later slot. A shard may delete the data of a removed
+//! member only when the system group's record is at least as new as the membership change that removed the member.
+//! Otherwise the record could still list the group's initial members, and the system group could order a removed one to
+//! be created again.
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::item::{Item, ItemRef, ValueRef};
@@ -16,13 +18,15 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, Seen, SystemState, mark_closed};
 
-/// The names of the attributes that add a partition's exact boundaries to the description that a new member stores. The
-/// rest of the description gives the range only as hashes, which cannot express a boundary between two items of one
-/// partition key. Older releases ignore these attributes.
+/// The names of the two attributes that hold a partition's exact boundaries in a member's *description*: the item,
+/// stored by each new member, that describes its table and partition. The rest of the description gives the key range
+/// only as hashes of partition keys. A hash cannot express a boundary between two items that have the same partition
+/// key. Older releases ignore these attributes.
 const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
 
-/// Adds to a member's description those boundaries of `range` that hashes cannot express, because they lie between
-/// items of one partition key.
+/// Adds the exact boundaries of `range` to `description`, the item in which a member stores its table and partition. A
+/// boundary is added only if it lies between two items with the same partition key, because the description's key
+/// hashes cannot express such a boundary.
 pub fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
     for (name, boundary) in BOUNDARIES.into_iter().zip([Some(range.first()), range.end()]) {
         if let Some(boundary) = boundary.filter(|it| it.divides_hash()) {
@@ -32,8 +36,9 @@ pub fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
     description
 }
 
-/// Encodes the description of the table and the partition that is sent with the order to create a new member. The
-/// member stores this description.
+/// Encodes the description of a table and one of its partitions. The description is sent with the order to create a new
+/// member of the partition's group, and the member stores it. `is_closed` is true if the member must start closed to
+/// clients, because the table is being restored.
 pub fn member_payload(
     table: &TableRecord,
     partition: &PartitionRecord,
@@ -58,8 +63,8 @@ pub fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option<KeyRan
 }
 
 impl Catalog {
-    /// Adds the table and partition description to a `Create` order. Returns false if the partition no longer
-    /// exists.
+    /// If `order` is a `Create` order, sets its payload to the description of the new member's table and partition.
+    /// Returns false if the partition no longer exists, so that the order must not be sent.
     fn fill_in(&self, context: &Context, order: &mut MemberStep) -> bool {
         let MemberStep::Create { group, payload, .. } = order else { return true };
         if *group == GroupId::SYSTEM {
@@ -73,8 +78,9 @@ impl Catalog {
 }
 
 impl Placement {
-    /// Runs one step of placement. Returns the membership orders that are due, each with its recipient, and whether
-    /// more groups need checking soon.
+    /// Runs one step of placement, which decides on which shards each group should have its members. Returns the orders
+    /// for membership changes that are due, each with the shard that must receive it. The returned flag is true if more
+    /// groups need checking soon.
     pub fn heal<'a>(
         &mut self,
         context: &mut Context,
@@ -91,8 +97,8 @@ impl Placement {
 }
 
 impl SystemState {
-    /// Handles a leader's report of its group's members. Returns false if it was ignored, as for a table that is
-    /// being created or dropped; the leader then reports again.
+    /// Handles a report in which a group's leader lists the group's members. Returns false if the report was ignored,
+    /// for example because the table is being created or dropped. The group's leader then reports again.
     pub fn reported(&mut self, from: Peer, report: GroupReport) -> bool {
         let group = report.group;
         if group == GroupId::SYSTEM {
@@ -104,8 +110,9 @@ impl SystemState {
             it.record.status == TableStatus::Active
                 || self.lingering.contains(&self.catalog, it.record.id)
         });
-        // **Rule (unknown groups).** Ignore the report if the system group has not stored the group's partition record
-        // yet. The members of a split's child must not change before that record is chosen.
+        // **Rule (unknown groups).** The system group learns of a split's new group (the child) only after the split.
+        // The child's members must not change before the system group's record of the child is chosen. So ignore the
+        // report of a group whose partition record is not stored yet.
         if !is_kept || self.catalog.recorded(group) == 0 {
             return false;
         }
@@ -134,16 +141,17 @@ impl SystemState {
         self.write_inline(now);
     }
 
-    /// Whether a shard may delete its `member` of the group. `slot` is the slot of the group's newest configuration
-    /// that the shard knows.
+    /// Whether a shard may delete the data of its `member` of the group. `slot` is the log slot of the group's newest
+    /// membership change that the shard knows.
     pub fn may_drop(&self, group: GroupId, member: MemberId, slot: Slot) -> bool {
         if self.catalog.table_of(group).is_some() && self.catalog.recorded(group) == 0 {
-            // The group comes from a split, and its first record is not chosen yet.
+            // A split has created the group, and the system group's first record of it is not chosen yet.
             return false;
         }
         let report = self.placement.report(group);
-        // The catalog has no record of the system group's own membership, which is stored only in that group's log. So
-        // its reported membership counts as stored.
+        // `written` is the slot of the group's membership as the catalog has stored it. The system group's own
+        // membership is stored only in that group's log, not in the catalog. So for the system group, the reported
+        // membership counts as stored.
         let written = match group {
             GroupId::SYSTEM => report.map(|report| report.at.slot),
             _ => self.catalog.written(group),

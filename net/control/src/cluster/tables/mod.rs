@@ -1,4 +1,4 @@
-//! Tables and their partitions: the catalog, and every change to it.
+//! Tables and their partitions: the *catalog*, in which the system group lists them, and every change to the catalog.
 
 pub(super) mod capacity;
 pub(super) mod catalog;

@@ -1,4 +1,5 @@
-//! Stores [`TableSettings`] in the table's item, at creation or later.
+//! Stores a table's [`TableSettings`], at the table's creation or later. The settings are part of the item that the
+//! system group keeps for each table.
 
 use forebay_core::admission::Capacity;
 use forebay_core::ids::TableId;
@@ -12,8 +13,8 @@ use crate::cluster::{Chosen, Context, SystemState};
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotStored {
-    /// The settings need a newer cluster version, because older binaries would drop them when they rewrite the table's
-    /// item.
+    /// The settings need a newer cluster version than the active one. At the active version, nodes may still run older
+    /// binaries, which would lose these settings when they rewrite the table's item in the system group.
     TooEarly {
         /// The active cluster version.
         active: ClusterVersion,
@@ -22,7 +23,8 @@ pub enum NotStored {
     },
     /// The table does not exist.
     UnknownTable,
-    /// The table is being created, restored, deleted, or migrated from the old item format.
+    /// The table is being created, restored or deleted, or its item in the system group is being migrated from the old
+    /// format, which also contains the table's partitions.
     Busy,
     /// A concurrent change was stored first.
     Conflict,
@@ -33,14 +35,16 @@ pub enum NotStored {
 }
 
 impl NotStored {
-    /// The error for a request to change a derived table. Only the system group creates, configures and deletes those.
+    /// The error for a request to change a derived table: an internal table that holds an index or the stream of
+    /// another table. Only the system group creates, configures and deletes derived tables.
     pub fn derived(name: &str) -> NotStored {
         NotStored::Invalid(format!(
             "the name {name} is reserved for an index or a stream; change the table that it belongs to instead"
         ))
     }
 
-    /// Fails if the name is that of the table of transactions, which cannot be configured.
+    /// Fails if `name` is the name of the internal table that records which transactions have committed. That table
+    /// cannot be configured.
     pub fn check_not_home(name: &str) -> Result<(), NotStored> {
         match name == HOME_TABLE {
             true => Err(NotStored::Invalid(format!(
@@ -78,7 +82,8 @@ impl Context {
 
 impl SystemState {
     /// Returns the table if its settings may be changed now. Fails if the table does not exist, is not active, or is
-    /// being restored or migrated from the old item format.
+    /// being restored. Also fails while the table's item in the system group is being migrated from the old format,
+    /// which also contains the table's partitions.
     pub(crate) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
         let is_migrating = self.catalog.is_migrating(&self.context);
         let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;

@@ -1,5 +1,7 @@
-//! Records the results of partition splits in the system group. After a split, every shard with a member of the parent
-//! or the child keeps reporting that member's partition, until the system group has recorded it.
+//! Records the results of partition splits in the system group. A split shortens the key range of a partition (the
+//! *parent*), and creates a new partition (the *child*). After a split, every shard with a member of the parent or the
+//! child keeps reporting that member's partition, until the system group has recorded it. A partition's *epoch* is a
+//! version number that rises whenever its key range changes.
 //!
 //! ```text
 //!   every member's shard ── table, range, epoch, members ─► Later     not yet: report again
@@ -7,9 +9,11 @@
 //!                        ◄─ drop the member ───────────────┘ Gone      the table was deleted
 //! ```
 //!
-//! **Rule (unknown groups).** A reported group is recorded if its table exists, whichever shard reports it, and in
-//! whatever order the reports arrive. While the table is being deleted, the reporting shards are told to wait. Once the
-//! table is gone, they are told to drop their members. So a deletion also covers groups that were never recorded.
+//! **Rule (unknown groups).** A split creates a group that the system group does not know yet, so a group must never be
+//! dropped merely because it is unknown. A reported group is recorded if its table exists, whichever shard reports it,
+//! and in whatever order the reports arrive. While the table is being deleted, the reporting shards are told to wait.
+//! Once the table is gone, they are told to drop their members. In this way, a table's deletion also removes the groups
+//! that were never recorded.
 //!
 //! **Every key always has a partition.** A split gives the upper part of the parent's range to the child, so a
 //! partition ends where the next one begins. The child's record is written before the parent's shortened record. A
@@ -26,9 +30,10 @@ use crate::cluster::{Chosen, SystemState};
 pub enum SplitVerdict {
     /// The partition is not recorded yet, so the shard repeats its report.
     Later,
-    /// The partition's record is chosen, with this epoch.
+    /// The system group's record of the partition is chosen. The value is the recorded epoch, the version number of the
+    /// partition's key range.
     Recorded(u64),
-    /// The table was deleted.
+    /// The table was deleted, so the shard drops its member of the partition's group.
     Gone,
 }
 
@@ -42,8 +47,9 @@ impl SystemState {
                 self.creations.queue.iter().any(|creation| creation.record.id == reported.table);
             return if begins { SplitVerdict::Later } else { SplitVerdict::Gone };
         };
-        // The shard must report again later if the table is not active, or if its item still contains its partitions.
-        // Such a table is migrated before a split is recorded.
+        // The shard must report again later if the table is not active. The same holds if the table's item in the
+        // system group still has the old format, which contains the partitions. That item must be migrated to the new
+        // format before a split can be recorded.
         if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
             return SplitVerdict::Later;
         }
@@ -54,7 +60,8 @@ impl SystemState {
             let rival = table.partitions.beginning_like(&reported.range);
             if rival.is_some_and(|at| table.partitions.get(at).epoch > epoch) {
                 // `forebay admin recover` has replaced the reported group by a newer one. Respond `Recorded`, so that
-                // the shard stops reporting, and may ask whether to drop its member.
+                // the shard stops reporting. Only then does the shard ask the system group whether it may drop its
+                // member of the replaced group.
                 return SplitVerdict::Recorded(epoch);
             }
             let Some(place) = table.partitions.insert(reported.clone()) else {

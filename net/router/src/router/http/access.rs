@@ -19,7 +19,8 @@ const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
 pub(in crate::router) struct Access {
     cache: AccessCache,
     verifier: Verifier,
-    /// The wall clock. It is read for every request, because it may be set while the router runs.
+    /// A function that reads the wall clock, in seconds since 1970. It is called for every request, because the
+    /// system's time may be changed while the router runs.
     pub(super) unix_seconds: fn() -> u64,
     pub(super) poll_at: Nanos,
     /// The time of the first poll.
@@ -66,7 +67,8 @@ impl Router {
         self.context.metrics.access_keys_age_seconds.set(age_nanos / Nanos::PER_SECOND);
         let command = AdminCommand::Keys(access.cache.poll());
         for server in self.lookups.chosen(&self.upstreams) {
-            // The correlation id is the poll's time, which dates the keys in the response.
+            // The poll's correlation id is the time at which the poll is sent. The response repeats that id, which
+            // tells the router how old the returned keys are at most.
             self.upstreams.append(server, now, |out| command.append_to(out, now.0));
         }
     }

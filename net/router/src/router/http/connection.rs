@@ -50,7 +50,8 @@ pub(super) struct Connection {
     pub(super) work_bytes: usize,
     /// The CORS headers for the next response.
     pub(super) cors_headers: Option<String>,
-    /// The bytes of this connection's memory that are currently included in the thread's total in [`super::Http`].
+    /// The bytes that are currently counted for this connection in the thread's memory total, which [`super::Http`]
+    /// keeps.
     pub(super) counted_bytes: usize,
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
@@ -105,8 +106,9 @@ impl Connection {
         })
     }
 
-    /// Evicts the connection: discards its buffered input, and accepts no further request. Returns true if an
-    /// unanswered request was discarded, in which case the caller must send a final error response.
+    /// Evicts the connection, because the thread is short of connections or memory. Discards the buffered input, and
+    /// accepts no further request. Returns true if an unanswered request was discarded, in which case the caller must
+    /// send a final error response.
     pub(super) fn dismiss(&mut self, fx: &mut Effects) -> bool {
         let is_waiting = self.has_input();
         (self.decoder, self.has_input_ended) = (Decoder::default(), true);
@@ -240,8 +242,8 @@ impl Connection {
         }
     }
 
-    /// Closes the connection if its client has disconnected while the call waits out a delay from fault injection. That
-    /// drops the call.
+    /// Closes the connection, and thereby drops its call, if the client has disconnected while the call is delayed by
+    /// an injected fault.
     pub(super) fn close_if_abandoned(&mut self, fx: &mut Effects) {
         if self.has_input_ended && self.call().is_some_and(|(call, _)| call.is_delayed()) {
             self.close(fx);

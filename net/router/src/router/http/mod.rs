@@ -8,9 +8,10 @@
 //! ```
 //!
 //! The handlers of socket events only buffer their input. [`Router::serve_http`] does the work, once in each turn of
-//! the event loop. A call issues *tasks*, such as requests to shards. A task may complete before `submit` has returned,
-//! so its result reaches the call through a queue instead of directly. A transaction continues after its client has
-//! disconnected. Its locks would otherwise be held until transaction recovery releases them.
+//! the event loop. A call issues *tasks*, such as requests to shards. A task may complete before the `submit` that
+//! starts it has returned, so its result reaches the call through a queue instead of directly. The call of a
+//! transaction keeps running after its client has disconnected. Otherwise the transaction's locks would be held until
+//! the cluster's recovery of abandoned transactions releases them.
 
 pub(super) mod access;
 mod admit;
@@ -48,23 +49,24 @@ use door::{Door, Verdict};
 
 /// The index of the HTTP port among a router thread's listeners.
 pub(super) const LISTENER: usize = 1;
-/// The bytes of requests that one turn of the event loop handles. The shards' replies and the worker thread's results
-/// each have a separate budget of the same size.
+/// The budget of bytes for each phase of one turn of the event loop. The phases handle deferred requests to shards, the
+/// worker thread's results, the clients' requests, and the shards' replies. Work beyond a phase's budget waits for a
+/// later turn.
 const TURN_BYTES: usize = 256 * 1024;
 /// The size up to which a request to a shard is never deferred to a later turn.
 const SMALL_BYTES: usize = 4 * 1024;
 /// The most memory that one thread holds in requests and responses. Beyond this, new work gets status 503.
 pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The most names of unknown JSON fields in requests that one thread logs.
+/// The maximum number of different unknown JSON fields in requests for which one thread logs a warning.
 const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
 
-/// Returns the time by which the timeouts of API calls are measured. `forebay dev` [pauses `now` during a
-/// stall](crate::ring::skip_stalls) of the process. But the receipt that proves a transaction's commit still expires by
-/// the wall clock, and the transaction must time out before its receipt expires (**Rule (receipts)**). This clock
-/// therefore advances by 1/30 of each pause. A transaction's 10 s timeout then lasts at most 300 s, which is half of a
-/// receipt's lifetime.
+/// Returns the time by which the timeouts of API calls are measured. That is `now`, except in `forebay dev`, which
+/// [pauses `now` during a stall](crate::ring::skip_stalls) of the process. A transaction must time out before its
+/// *receipt*, the stored proof of its commit, expires (**Rule (receipts)**). Receipts expire by the wall clock, which
+/// does not pause. The returned time therefore advances by 1/30 of each pause. A transaction's 10 s timeout then lasts
+/// at most 300 s of wall-clock time, which is half of a receipt's lifetime.
 fn call_time(now: Nanos) -> Nanos {
     now + crate::ring::skipped_nanos() / 30
 }
@@ -117,8 +119,8 @@ pub(super) struct Http {
     /// The bytes of memory that the worker thread's jobs hold. They are counted separately, because a job can outlive
     /// its connection.
     job_bytes: usize,
-    /// The bytes handled so far in the current phase of this turn of the event loop. Each phase has a budget of
-    /// [`TURN_BYTES`].
+    /// The bytes handled so far in the current phase of this turn of the event loop, such as the phase for the clients'
+    /// requests or for the shards' replies. Each phase has a budget of [`TURN_BYTES`].
     turn_bytes: usize,
     sweep_at: Nanos,
     slow: SlowLog<latency::SlowCall>,
@@ -479,8 +481,9 @@ impl Router {
         }
     }
 
-    /// Builds the `Caller` that routes a reply back to the task with this `index` in the connection's call. The result
-    /// describes a table lookup. For other requests, `send` overwrites the kind and the related fields.
+    /// Builds the `Caller` that routes a reply back to the task with this `index` in the connection's call. The
+    /// `Caller` has the request kind `Lookup`, which suits the lookup of a table. For other requests, `send` overwrites
+    /// the kind and the related fields.
     fn caller(&self, origin: Origin, conn: ConnId, index: usize) -> Caller {
         let (correlation, asked_at) = (index as u64, self.now);
         Caller {

@@ -1,5 +1,5 @@
-//! The worker thread of a router thread. It parses and encodes large HTTP bodies, so that they do not block the
-//! router's event loop (**Rule (bounded turns)**).
+//! The worker thread that assists each router thread. It parses and encodes large HTTP bodies, so that no turn of the
+//! router's event loop takes long (**Rule (bounded turns)**).
 //!
 //! ```text
 //!   event loop ── job ──► worker: verify, decompress and parse; advance a call; compress
@@ -36,7 +36,8 @@ pub(super) struct State {
     pub(super) verifier: Verifier,
 }
 
-/// The event loop's end of the worker's channels. Each job is sent with the number of bytes that it holds.
+/// The event loop's end of the channels to the worker thread. Each job and each result is sent with the bytes of memory
+/// that are counted for the job.
 #[derive(Debug)]
 pub(in crate::router) struct Worker {
     jobs: Sender<(Job, usize)>,

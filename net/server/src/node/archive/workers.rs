@@ -1,6 +1,7 @@
-//! A node's threads for the archive. The *pump* uploads the partitions' changes. It runs on a different thread than the
-//! archive's maintenance, because the maintenance's verifications sort data for seconds at a time, which would hold up
-//! the uploads.
+//! A node's threads for the archive. The archive's *pump* uploads the partitions' changes to the archive; it is
+//! separate from the pump that updates indexes. The archive's *maintenance* verifies the archived data, among other
+//! tasks. The two run on different threads, because a verification sorts data for seconds at a time, which would hold
+//! up the uploads.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -53,7 +54,8 @@ pub(super) struct Target {
 }
 
 enum Order {
-    /// Upload the last writes of a table that is being deleted, and then notify the system group's leader.
+    /// Uploads the last writes of a table that is being deleted, and then notifies the system group's leader. The
+    /// upload is cancelled when the sender of `stopped` is dropped.
     Flush { table: u64, stopped: oneshot::Receiver<()> },
     /// Upload all remaining changes, and then end the thread.
     Finish,
@@ -151,8 +153,8 @@ impl Workers {
     /// Starts uploading the last writes of these deleted tables to the archive, and cancels such uploads for all other
     /// tables.
     pub(super) fn flush_deleted(&mut self, tables: &[u64]) {
-        // A closed sender means that the table's upload is no longer running, for example because the pump's thread has
-        // restarted. Remove that entry too, so that the loop below orders the upload again.
+        // A closed sender means that the table's upload is no longer running, for example because the uploading thread
+        // has restarted. Remove such an entry too, so that the loop below starts the upload again.
         self.flushing.retain(|table, stop| tables.contains(table) && !stop.is_closed());
         for &table in tables {
             self.flushing.entry(table).or_insert_with(|| {
@@ -237,9 +239,10 @@ async fn pump(
     report: &Report,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
-    // The pump and the uploads of deleted tables' last writes all share this one handle to the archive. Before a handle
-    // uploads, it must claim the cluster's folder in the archive. A new handle would read the entire catalog before its
-    // first claim, which sharing avoids.
+    // The pump and the uploads of deleted tables' last writes all share this one handle to the archive. Before each
+    // upload, a handle must *claim* the cluster's folder in the archive, which detects whether a copy of the cluster
+    // writes there too. A new handle would read the entire catalog of tables before its first claim. Sharing the handle
+    // avoids that cost.
     let archive = target.open();
     let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));

@@ -59,9 +59,9 @@ impl Batch {
     }
 }
 
-/// Calls `work` with a `Loader` for the table with this name and id, which is being restored. The loads use the lease
-/// of the process that runs the restore, which [shares](Lease::share) it with the restore's tasks. `work` is cancelled
-/// if that lease can no longer be read.
+/// Calls `work` with a `Loader` for the table with this name and id, which is being restored. One process holds the
+/// restore job's lease, and [shares](Lease::share) it with the tasks that load the key ranges. The `Loader` takes the
+/// deadlines of its requests from that lease. `work` is cancelled if the lease can no longer be read.
 pub(crate) async fn under_shared_lease<T>(
     cluster: &SystemClient,
     name: &str,

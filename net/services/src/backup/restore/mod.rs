@@ -8,10 +8,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `runner` | on every node: takes the restores that are left to the nodes |
-//! | `ranges` | a large restore, which all nodes share |
-//! | `job`, `load` | a restore's stored progress and lease; its requests to the new table |
-//! | `all`, `common_time` | restores all tables of a cluster; chooses their time |
+//! | `runner` | on every node: runs the jobs that are meant for the nodes, not for the `forebay restore` command |
+//! | `ranges` | divides a large restore into key ranges, which all nodes load in parallel |
+//! | `job`, `load` | a restore's stored progress and lease; the requests that write and verify the new table |
+//! | `all`, `common_time` | restores all tables of a cluster; chooses the one point in time to restore them to |
 
 mod all;
 mod common_time;
@@ -55,8 +55,9 @@ pub enum Step {
     Verifying,
 }
 
-/// Creates the table `name`, closed to clients, with the source's definition. The TTL setting is left out, because it
-/// could delete the restored items.
+/// Creates the table `name`, closed to clients, with the definition of the table that is being restored. The TTL
+/// setting is left out, because TTL could delete the restored items. `is_for_nodes` says whether the cluster's nodes
+/// run the restore's job, rather than the `forebay restore` command.
 pub async fn create_closed(
     cluster: &SystemClient,
     found: Found,
@@ -222,8 +223,9 @@ fn compare((items, digest): (u64, Digest), archived: Totals) -> Result<()> {
     Err(BackupError::new(BackupFault::Corrupt, message))
 }
 
-/// Runs `work`, which loads and verifies the table, and then waits until no load can take effect any more. The lease is
-/// renewed throughout. If `work` fails, the failure is recorded in the stored job.
+/// Runs `work`, which loads and verifies the table. A load request whose outcome is unknown can still take effect until
+/// its deadline, so this function then waits until all such deadlines have passed. The job's lease is renewed
+/// throughout. If `work` fails, the failure is recorded in the stored job.
 async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
     let work = async {
         lease.cluster.unless_reported(work.await).await?;

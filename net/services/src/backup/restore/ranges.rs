@@ -61,9 +61,9 @@ pub(super) async fn coordinate(
         recipe.check_snapshot(sum(of_snapshot)).map_err(of_job)?;
         let loaded = sum(loaded);
         lease.unshare();
-        // The digest tasks carry a random id, which is stored in the job. A clone of this cluster that was made before
-        // the id was stored chooses another id. The clone thus cannot mistake the digests that the original cluster has
-        // stored in the archive for its own.
+        // The digest tasks store their results in the archive, which a clone of this cluster may use too. So the tasks
+        // carry a random id, which is stored in the job. A clone that was made before the id was stored chooses another
+        // id, and therefore cannot mistake the original cluster's digests for its own.
         let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
         let check = known.unwrap_or_else(|| work.archive.runtime().random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
@@ -92,8 +92,9 @@ pub(super) async fn coordinate(
     lease.open().await
 }
 
-/// Loads one key range into the table with this name and id. Returns two totals: that of the loaded items, and that of
-/// the items that were read from the archive's snapshot for this range.
+/// Loads one key range into the table with this name and id. Returns two `Totals` (count, size and digest). The first
+/// describes the loaded items. The second describes the range's items in the archive's snapshot, before later writes
+/// were applied to them; the caller uses it to verify the snapshot.
 pub(crate) async fn load(
     archive: &Archive,
     cluster: &SystemClient,
@@ -145,8 +146,9 @@ pub enum Delegated {
 }
 
 /// Has the cluster's nodes restore a large source to the table `name`, or resume such a restore, and waits for the
-/// result. `found` is needed only if the table must still be created. `show` is called with the progress in
-/// thousandths, and `note` with the errors that do not end the wait.
+/// result. `found` has the source table's definition, and is needed only if the new table must still be created. `show`
+/// is called with the progress in thousandths. `note` is called with messages for the operator, such as errors that do
+/// not end the wait.
 pub async fn delegate(
     cluster: &SystemClient,
     access: &Access,

@@ -25,8 +25,8 @@ const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// How long a node waits before it takes another restore job, multiplied by the number of restores that it already
 /// runs. The least busy node thus takes the next job.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
-/// After a restore has failed on a node, the node retries it once the job's lease has ended, or at the latest after
-/// this many polls of the job list. The node keeps the job in its scheduler meanwhile. If each failing node instead
+/// The most polls of the job list for which a node waits before it retries a failed restore. The node retries earlier
+/// if the job's lease has ended. While it waits, the node keeps the job in its scheduler. If each failing node instead
 /// dropped the job and left it to another node, no node would ever report the job as stalled.
 const LEASED_LISTS_MAX: u32 = 30;
 /// How many times more work it is, approximately, to load an item than to verify it. This weights the two steps in a

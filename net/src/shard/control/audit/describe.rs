@@ -34,7 +34,8 @@ use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::message;
 
 type Described = Option<(Recorded, Record)>;
-/// A function that builds an admin command's record from a table name and a detail.
+/// A function that builds an admin command's audit record. Its arguments are the name of the affected table, and a text
+/// with details.
 type About<'a> = &'a dyn Fn(&str, &str) -> Described;
 
 fn routine(action: &str, table: &str, detail: &str) -> Described {

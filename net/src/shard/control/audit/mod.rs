@@ -1,8 +1,8 @@
 //! Records requests in the [audit log](crate::audit), and reads it. [`describe`] decides which requests are changes.
 //!
-//! Some audit records are stored by the system group's log entry that makes the change. The shard sends all other
-//! records to the system group's leader in batches. It repeats a batch until the batch is chosen, so a change of leader
-//! can store a batch twice.
+//! An audit record is stored in one of two ways. If the request changes an item of the system group, the log entry that
+//! makes the change also stores the record. The shard sends all other records to the system group's leader in batches.
+//! The shard repeats a batch until the batch is chosen, so a batch can be stored twice if the leader changes.
 
 mod describe;
 
@@ -170,8 +170,9 @@ impl Shard {
 }
 
 impl System {
-    /// The shard that leads the system group, which stores audit records and the access policy. None if the leader is
-    /// unknown, if the cluster version has no audit log, or if this shard is stopping or has failed.
+    /// Returns the shard that leads the system group, which stores audit records and the access policy. On a standalone
+    /// node, that is shard 0. None if the leader is unknown, if the cluster version has no audit log, or if this shard
+    /// is stopping or has failed.
     pub(super) fn auditing_leader(&self, groups: &Groups) -> Option<Peer> {
         match groups.cluster() {
             _ if groups.stopping || groups.store.failure().is_some() => None,
@@ -189,8 +190,8 @@ impl System {
         records: Vec<Record>,
         now: Nanos,
     ) -> bool {
-        // Any client can cause records of denied requests. On a full disk those records wait, so that they do not use
-        // the space that is reserved for deletions.
+        // Any client can cause audit records by sending requests that are denied. On a full disk, a batch with such
+        // records is not stored yet, so that it does not use the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
             && self.group.is_some_and(|group| groups.replica(group).lacks_space(0));
         let lead = self.leader_mut();

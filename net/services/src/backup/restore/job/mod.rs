@@ -1,11 +1,11 @@
 //! The job of a restore, and the lease under which one process (the *runner*) executes it. The job is stored in the
 //! settings of the new table. That table is *closed* to clients until the restore ends.
 //!
-//! The runner renews its lease each time that it stores its progress. Each load request carries the lease's end as its
-//! deadline, and shards reject the request after that time. A table is opened to clients only when all leases under
-//! which requests may still be in flight have ended, so no load can overwrite a client's write. The runner does not
-//! wait for a lease whose end a wrong clock has put far into the future. That is safe because an open table rejects a
-//! load whose deadline is so far ahead.
+//! The runner renews its lease each time that it stores its progress. A *load* is a request that writes restored items
+//! into the table. Each load carries the lease's end as its deadline, and shards reject the load after that time. A
+//! table is opened to clients only when all leases under which loads may still be in flight have ended, so no load can
+//! overwrite a client's write. The runner does not wait for a lease whose end a wrong clock has put far into the
+//! future. That is safe because an open table rejects a load whose deadline is so far ahead.
 //!
 //! The runner of a large job may *share* its lease with the tasks that load the job's key ranges on all nodes. The
 //! tasks read the lease's end from the stored job, and use it as the deadline of their loads. Waiting for the lease to
@@ -50,10 +50,11 @@ pub struct Prefix {
 pub struct Job {
     /// The table and the time, or the backup, to restore.
     pub source: Source,
-    /// Whether the cluster's nodes run the job: any node takes it while no process holds its lease. If false, only the
-    /// `forebay restore` command runs the job.
+    /// Whether the cluster's nodes run the job. If true, any node may take the job while no process holds the job's
+    /// lease. If false, only the `forebay restore` command runs the job.
     pub is_for_nodes: bool,
-    /// The first items of the source, in key order, that are known to be loaded into the new table.
+    /// The job's progress: the last key and the number of the items that are known to be loaded into the new table.
+    /// Items are loaded in key order.
     pub loaded: Prefix,
     /// The error of the job's last attempt, if another attempt would fail in the same way. The nodes do not retry a job
     /// that has such an error.
@@ -79,8 +80,8 @@ pub(super) struct Ranges {
     pub(super) permille: u64,
     /// The number of items, once all are loaded.
     pub(super) items: Option<u64>,
-    /// A random id that identifies the verification of the loaded items. The tasks that read the table's digests carry
-    /// this id.
+    /// A random id for the verification that follows the load, in which tasks read the new table back and hash its
+    /// items. Each of those tasks carries this id. None until the verification begins.
     pub(super) check: Option<u64>,
     /// The error that ended the last attempt of the restore. The next attempt clears it.
     pub(super) error: Option<BackupError>,
@@ -103,8 +104,8 @@ impl Job {
     }
 
     /// Whether no process has run the job for `NEGLECT_MILLIS`. `unix_millis` is the current time, and `watched` is how
-    /// long the caller has observed the job. A new job has never had a lease, and so looks long expired. The result is
-    /// therefore true only if `watched` also exceeds `NEGLECT_MILLIS`.
+    /// long the caller has observed the job. A new job has never had a lease, so its lease seems to have ended long
+    /// ago. To keep such a job from counting as neglected at once, `watched` must also exceed `NEGLECT_MILLIS`.
     pub(super) fn is_neglected(&self, unix_millis: u64, watched: Duration) -> bool {
         self.lease_until_unix_millis + NEGLECT_MILLIS < unix_millis
             && watched > Duration::from_millis(NEGLECT_MILLIS)
@@ -131,9 +132,11 @@ fn has_ended(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis < now_unix_millis || is_far_ahead(until_unix_millis, now_unix_millis)
 }
 
-/// Whether a lease's end is implausibly far in the future, as when a wrong clock has set it. A table that is open to
-/// clients rejects a load request whose deadline is that far ahead. It keeps doing so for longer than any request stays
-/// in flight, so such a lease need not be waited out.
+/// Whether a lease's end is implausibly far in the future, as when a wrong clock has set it. A restore need not wait
+/// for such a lease to end before it opens the table to clients. The load requests under that lease have its end as
+/// their deadline, and an open table rejects a load whose deadline is more than `LEASE_AHEAD_MILLIS_MAX` ahead. This
+/// function requires twice that distance, so the table keeps rejecting those loads for longer than any request stays in
+/// flight.
 fn is_far_ahead(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis > now_unix_millis + 2 * LEASE_AHEAD_MILLIS_MAX
 }
@@ -148,7 +151,7 @@ fn awaited_end(until_unix_millis: u64, now_unix_millis: u64) -> u64 {
     }
 }
 
-/// The table that already has the name of a restore's target.
+/// The kind of table, if any, that already has the name that a restore wants to give its new table.
 #[derive(Debug)]
 pub enum Occupant {
     /// The name is free.
@@ -194,11 +197,13 @@ pub(crate) struct Lease<'a> {
     pub(crate) job: RefCell<Job>,
     /// Whether another process holds the lease, and this process only executes one of the job's tasks under it.
     pub(super) is_borrowed: bool,
-    /// The end of the stored lease.
+    /// The time at which the lease ends, as last stored in the job. Load requests carry this time as their deadline.
     until_unix_millis: Cell<u64>,
-    /// The time until which a load with an unknown outcome may still take effect.
+    /// The latest deadline of the load requests whose outcome is unknown. Until that time, such a request may still
+    /// write items into the table.
     in_doubt_until_unix_millis: Cell<u64>,
-    /// A reading of the cluster's clock in Unix milliseconds, and the local time at which it arrived.
+    /// The last known wall-clock time of the system group's leader, in Unix milliseconds, and this process's elapsed
+    /// time when that reading arrived.
     clock: Cell<(u64, Duration)>,
 }
 
@@ -280,8 +285,9 @@ impl<'a> Lease<'a> {
         Ok(Lease { is_borrowed: true, ..lease })
     }
 
-    /// Reads another process's lease again periodically, so that this copy follows its renewals, even if a third
-    /// process takes the job over. Returns only with an error, for example once the job is gone.
+    /// Periodically reads the job's lease again, which another process holds, so that `self` follows the renewals of
+    /// that lease. This continues even if a third process takes the job over. Returns only with an error, for example
+    /// once the job is gone.
     pub(super) async fn follow(&self, name: &str) -> BackupError {
         loop {
             self.cluster.runtime().sleep(RENEW_INTERVAL).await;
@@ -302,9 +308,9 @@ impl<'a> Lease<'a> {
         self.renew().await
     }
 
-    /// Stops sharing the lease with the job's tasks, from the next renewal on. Even after all tasks have finished, a
-    /// duplicate execution of one may still be loading. This function therefore records that loads may take effect
-    /// until the current lease ends.
+    /// Stops sharing the lease with the job's tasks, from the next renewal on. A task may have been started twice, so
+    /// its second execution may still be loading items after all tasks have finished. This function therefore records
+    /// that load requests may take effect until the current lease ends.
     pub(crate) fn unshare(&self) {
         let job = &mut *self.job.borrow_mut();
         job.is_shared = false;
@@ -370,8 +376,9 @@ impl<'a> Lease<'a> {
         self.store(None).await
     }
 
-    /// Asks the system group to store `job` if the stored job's revision is still the one that this lease has last
-    /// seen. None ends the job. Returns the job that is stored afterwards, whether or not it was replaced.
+    /// Asks the system group to replace the stored job with `job`, as a compare-and-swap: the stored job must still
+    /// have the revision that this lease has last seen. If `job` is None, the job is ended instead. Returns the job
+    /// that is stored afterwards, whether or not it was replaced.
     async fn offer(&self, job: Option<String>) -> Result<StoredJob> {
         let (table, revision) = (self.table, self.revision.get());
         let mut state = self.cluster.ask(RestoreCommand::Store { table, revision, job }).await?;
