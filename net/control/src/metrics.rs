@@ -592,7 +592,7 @@ shard_metrics! {
     Counter snapshots_installed;
     /// Incoming snapshots that were abandoned.
     Counter snapshots_given_up;
-    /// Bytes of keys and items read here for snapshots of other members.
+    /// Bytes of keys and items that this shard has read to send snapshots to members on other shards.
     Counter snapshot_served_bytes;
     /// Bytes of keys and items received for the current snapshot; 0 without one.
     Gauge snapshot_arrived_bytes;

@@ -124,7 +124,12 @@ impl Balance {
         (outlook.is_alive)(peer) && self.takes_members(peer) && self.has_space_for(peer, id)
     }
 
-    /// Whether the group is not yet on this shard number, and the target shards can take its members now.
+    /// Whether the balancer may plan to move the group's members to the shard number `number` on their nodes. That
+    /// requires all of the following:
+    /// - Fewer than `TARGETS_MAX` groups have such a plan.
+    /// - The members' current shards are alive, and are not being drained to reduce their nodes' shard counts.
+    /// - At least one member would have to move.
+    /// - Each destination shard can take the member, and is not reserved for another planned move.
     fn can_reach(&self, outlook: &Outlook<'_>, id: GroupId, number: u16) -> bool {
         let is_free = |to: Peer| self.can_take(outlook, to, id) && !outlook.reserved.contains(&to);
         let mut places = self.groups[&id].places().iter();

@@ -211,10 +211,11 @@ impl SystemState {
         let parts = new.differing_parts(sent);
         let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
         let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
-        // A `Greeting` is handled a second time once its changes are chosen. Two greetings with different definitions
-        // could thus overwrite each other's results forever, because each overwrite is a new change that causes another
-        // run. To prevent that, record which parts of the definitions differ only if this greeting arrived after the
-        // last recorded comparison, or if the clock was set back.
+        // A `Greeting` carries another region's definition of the table. Its handler runs again whenever its
+        // changes have been chosen. Two waiting greetings with different definitions could thus take turns
+        // overwriting `differing_parts` forever. So only a greeting that arrived after `compared_micros` may update
+        // that field. There is one exception. No greeting waits longer than `GREETING_MICROS_MAX`, so if
+        // `compared_micros` is further ahead than that, the clock was set back, and the update is allowed.
         let age_micros = peer.compared_micros.checked_sub(arrived_micros);
         if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
             (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);
