@@ -161,7 +161,7 @@ fn a_memds_server_that_has_missed_a_tables_deletion_does_not_outweigh_another() 
         world.send_http(conn, post(READS[0].0, READS[0].1));
         world.run_for(10_000 * MILLI);
         assert_eq!(world.metrics().stale_reads.get(), 0);
-        assert!(matches!(world.take_statuses(conn)[..], [400..]));
+        assert!(matches!(world.take_statuses(conn)[..], [400..=599]));
     }
 }
 
