@@ -105,7 +105,7 @@ fn golden_digests_of_requests() {
         Native::Decide(decide) => decide.digest,
         step => panic!("{step:?}"),
     });
-    assert_eq!(digests, [0, 0]);
+    assert_eq!(digests, [15_936_413_811_648_215_381, 236_294_206_086_542_852]);
 }
 
 #[test]

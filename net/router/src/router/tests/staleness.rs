@@ -159,9 +159,11 @@ fn a_memds_server_that_has_missed_a_tables_deletion_does_not_outweigh_another() 
         (world.replicas.is_table_deleted, world.replicas.stale_memds) = (true, Some(server));
         let conn = world.connect_http();
         world.send_http(conn, post(READS[0].0, READS[0].1));
-        world.run_for(10_000 * MILLI);
+        // The read waits until its deadline, because this server never catches up.
+        world.run_for(30_000 * MILLI);
         assert_eq!(world.metrics().stale_reads.get(), 0);
-        assert!(matches!(world.take_statuses(conn)[..], [400..=599]));
+        let statuses = world.take_statuses(conn);
+        assert!(matches!(statuses[..], [400..=599]), "{statuses:?}");
     }
 }
 
