@@ -74,6 +74,11 @@ async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
     assert!(metric(&nodes, 0, "disk_available_bytes") > 1 << 20);
     wait_for_writes(&nodes, 0);
     fs::remove_file(ballast).unwrap();
+    // The stall ends a few seconds later, and the cluster may have begun to replace the shard's replicas by then.
+    // Rebalancing then gives the shard others.
+    wait_for_writes(&nodes, 1);
+    nodes.wait_until_whole(3);
+    wait_for_writes(&nodes, 1);
 
     if !first.fail() {
         return;
