@@ -472,13 +472,14 @@ impl Call {
     }
 
     fn start(&mut self) -> Step {
+        let has_no_tables = self.operation.table_names().is_empty();
         let mut next = self.operation.start(&self.context);
         let tagged_before = self.context.tagged_table_id;
         if let Some(step) = self.objection(next.is_ok()) {
             return step;
         }
         // A request about backups must carry the id of the table whose tags the decision has just read.
-        if self.context.tagged_table_id != tagged_before && self.context.tables.is_empty() {
+        if self.context.tagged_table_id != tagged_before && has_no_tables {
             next = self.operation.start(&self.context);
         }
         let is_stale = next.is_err();

@@ -508,7 +508,7 @@ pub fn may_create(
 /// table to that table, once the table exists. Deletes a resource policy if its table is gone, or was not created in
 /// time.
 pub fn settle(state: &mut SystemState, now: Nanos) {
-    let SystemState { credentials, context, catalog, .. } = state;
+    let SystemState { credentials, context, catalog, creations, .. } = state;
     // Moving the access keys fails if this leader lacks the *cluster key*, the encryption key for their stored secrets.
     // A later leader that has the cluster key then moves them.
     if context.check_version(ClusterVersion::POLICIES).is_err()
@@ -521,6 +521,9 @@ pub fn settle(state: &mut SystemState, now: Nanos) {
         let owner = match (policy.owner, catalog.named(&policy.resource.table)) {
             (Owner::Table(id), Some(table)) if table.id.0 == id => return None,
             (Owner::Awaited(until), None) if context.unix_millis(now) < until => return None,
+            (Owner::Awaited(_), None) if creations.is_creating(&policy.resource.table) => {
+                return None;
+            }
             (Owner::Awaited(until), Some(table)) if table.created_unix_millis < until => {
                 Some(Owner::Table(table.id.0))
             }

@@ -167,6 +167,7 @@ fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it()
     world.access(put("late", true)).unwrap();
     world.now = world.now + 60 * Nanos::PER_SECOND;
     let id = world.create("late", 1);
+    assert_eq!(guarded(&mut world), ["table/late"], "its table may have begun in time");
     (0..20).for_each(|_| world.turn());
     let mut late = world.state.catalog.remove(id).unwrap();
     late.record.created_unix_millis = world.state.context.unix_millis(world.now);
