@@ -60,7 +60,7 @@ use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::random;
 use forebay_core::table::{TableDescription, TableRecord};
-use forebay_core::time::{Nanos, earliest};
+use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use archive::Archiving;
@@ -360,21 +360,23 @@ impl SystemState {
     }
 
     /// When the next timer is due.
-    #[inline]
     pub fn wake_at(&self) -> Option<Nanos> {
-        let unflushed = &self.lingering.unflushed;
-        // This function runs in every turn of the event loop. Test for an empty map first, because even iterating over
-        // an empty map costs more than that test.
-        let flush_at =
-            (!unflushed.is_empty()).then(|| unflushed.values().map(|it| it.due_at).min());
-        earliest([
-            self.changes.wake_at(),
-            self.catalog.inline.write_at(),
-            self.notices.wake_at(),
-            self.deriving.wake_at(),
-            self.lingering.home_drain.as_ref().map(|it| it.due_at),
-            flush_at.flatten(),
-        ])
+        // This runs in every turn, and a crate that is optimised for size does not inline iterator adapters.
+        let mut earliest = None;
+        let mut note = |timer: Option<Nanos>| match (timer, earliest) {
+            (Some(at), Some(Nanos(known))) if at.0 >= known => {}
+            (Some(_), _) => earliest = timer,
+            (None, _) => {}
+        };
+        note(self.changes.wake_at());
+        note(self.catalog.inline.write_at());
+        note(self.notices.wake_at());
+        note(self.deriving.wake_at());
+        note(self.lingering.home_drain.as_ref().map(|it| it.due_at));
+        if !self.lingering.unflushed.is_empty() {
+            note(self.lingering.unflushed.values().map(|it| it.due_at).min());
+        }
+        earliest
     }
 
     /// Queues a write of the table's item in the system group, built from `record` and the table's settings. If the

@@ -28,7 +28,7 @@ use forebay_core::paxos::Member;
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableStatus};
-use forebay_core::time::{Nanos, earliest};
+use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::nodes::leadership;
@@ -140,10 +140,9 @@ impl Changes {
         !self.asking.is_empty() || !self.unfounded.is_empty()
     }
 
-    #[inline]
     pub fn wake_at(&self) -> Option<Nanos> {
         let reminds = (!self.undropped.is_empty()).then_some(self.remind_at);
-        earliest([self.due.first().map(|due| due.at), reminds])
+        self.due.first().map(|due| due.at).into_iter().chain(reminds).min()
     }
 
     /// Frees some of this state's entries, because freeing all at once would stall the shard. Returns true while more
