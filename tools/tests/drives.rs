@@ -40,21 +40,26 @@ fn lacks_drive(node: &Node) -> bool {
     health(node.http()).1.iter().any(|why| why == "drive_failed")
 }
 
+/// Starts four nodes. The first has its two shards on two small disks, which are returned too.
+fn start_with_two_disks(dir: &Path, sections: &str) -> Option<([SmallDisk; 2], Nodes)> {
+    let disk = |kind, name| SmallDisk::of(kind, &dir.join(name), 200 << 20);
+    let disks = [disk(FileSystem::Xfs, "0.img")?, disk(FileSystem::Ext4, "1.img")?];
+    let drives = disks.iter().map(|disk| directory(disk.path(), "data")).collect();
+    let nodes = Layout::with_shards(&[2; 4]).drives(vec![drives]).sections(sections).start(dir);
+    nodes.init(4);
+    Some((disks, nodes))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(quick, ignore = "slow")]
-async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
+async fn a_full_drive_stops_only_its_own_shard_until_it_has_space_again() {
     let Some(dir) = scratch() else { return };
-    let disk = |kind, name| SmallDisk::of(kind, &dir.path().join(name), 200 << 20);
-    let (Some(first), Some(second)) =
-        (disk(FileSystem::Xfs, "0.img"), disk(FileSystem::Ext4, "1.img"))
-    else {
+    // The stalled shard keeps its replicas, however long a busy machine takes.
+    let keeps_replicas = "rebuild_after_seconds = 600\n";
+    let Some(([_first, second], nodes)) = start_with_two_disks(dir.path(), keeps_replicas) else {
         return;
     };
-    let drives = vec![directory(first.path(), "data"), directory(second.path(), "data")];
-    let mut nodes = Layout::with_shards(&[2; 4]).drives(vec![drives.clone()]).start(dir.path());
-    nodes.init(4);
-    let client = nodes.connect_patiently().await;
-    let table = create(&client, "ledger", 8).await;
+    let table = create(&nodes.connect_patiently().await, "ledger", 8).await;
     nodes.wait_until_whole(3);
     let load = Load::begin(&table, 0);
 
@@ -73,12 +78,29 @@ async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
     }
     assert!(metric(&nodes, 0, "disk_available_bytes") > 1 << 20);
     wait_for_writes(&nodes, 0);
+
     fs::remove_file(ballast).unwrap();
-    // The stall ends a few seconds later, and the cluster may have begun to replace the shard's replicas by then.
-    // Rebalancing then gives the shard others.
     wait_for_writes(&nodes, 1);
+    let written = load.end_whatever().await;
     nodes.wait_until_whole(3);
-    wait_for_writes(&nodes, 1);
+    nodes.wait_until_equal();
+    check(&table, &written).await;
+    for key in fillers.map(|number| Item::new().with("id", number.to_string())) {
+        assert!(table.get(&key).consistent(true).send().await.unwrap().is_some());
+    }
+    nodes.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
+async fn of_two_drives_one_fails_and_is_replaced() {
+    let Some(dir) = scratch() else { return };
+    let Some(([first, _second], mut nodes)) = start_with_two_disks(dir.path(), "") else { return };
+    let client = nodes.connect_patiently().await;
+    let table = create(&client, "ledger", 8).await;
+    nodes.wait_until_whole(3);
+    let load = Load::begin(&table, 0);
+    wait_for_writes(&nodes, 0);
 
     if !first.fail() {
         return;
@@ -106,9 +128,6 @@ async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
     nodes.wait_until_whole(3);
     wait_for("used again", || metric(&nodes, 0, "members") > 0);
     check(&table, &written).await;
-    for key in fillers.map(|number| Item::new().with("id", number.to_string())) {
-        assert!(table.get(&key).consistent(true).send().await.unwrap().is_some());
-    }
     nodes.stop();
 }
 
