@@ -77,7 +77,10 @@ fn a_signal_ends_a_game_day_with_its_verdict_and_a_kill_leaves_no_node() {
         let mut day =
             OwnedChild(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(day.0.stderr.take().unwrap()).lines().map(Result::unwrap);
-        assert!(lines.any(|line| line.ends_with(" cut")), "the game day starts");
+        let mut said = Vec::new();
+        while !said.last().is_some_and(|line: &String| line.ends_with(" cut")) {
+            said.push(lines.next().unwrap_or_else(|| panic!("ended before its fault: {said:?}")));
+        }
         assert!(processes_in(dir.path()) > 3);
         signal(&day.0, name);
         let rest: Vec<_> = lines.collect();
