@@ -136,16 +136,6 @@ struct Routes {
     arrived_at: Nanos,
 }
 
-impl Routes {
-    /// Whether the poll has seen the latest change of its list, and has not timed out. Most turns find that.
-    fn keeps_waiting(&self, poll: &Poll, now: Nanos) -> bool {
-        let tables = self.tables.as_ref().map(|(_, list)| list);
-        let list = if poll.tables { tables } else { Some(&self.partitions) };
-        list.is_some_and(|it| (it.journal.list, it.journal.last) == (poll.list, poll.after))
-            && now < poll.caller.arrived_at + ANSWER_NANOS
-    }
-}
-
 /// A group's position in the list, from 1.
 fn place_of(group: GroupOrdinal) -> u64 {
     u64::from(group.0) + 1
@@ -326,10 +316,8 @@ impl Publisher {
             fx.run_again |= tables.look(now, next, |place| system.table_at(place));
         }
         let mut waiting = std::mem::take(&mut routes.waiting);
-        waiting.retain(|poll| {
-            routes.keeps_waiting(poll, now)
-                || !Self::answer_routes(system, groups, requests, &mut routes, poll, now)
-        });
+        waiting
+            .retain(|poll| !Self::answer_routes(system, groups, requests, &mut routes, poll, now));
         let due = waiting.iter().map(|poll| poll.caller.arrived_at + ANSWER_NANOS).min();
         let look_at = routes.partitions.look_at;
         fx.wake_at = earliest([fx.wake_at, due, Some(look_at)]);
