@@ -472,15 +472,9 @@ impl Call {
     }
 
     fn start(&mut self) -> Step {
-        let has_no_tables = self.operation.table_names().is_empty();
-        let mut next = self.operation.start(&self.context);
-        let tagged_before = self.context.tagged_table_id;
+        let next = self.operation.start(&self.context);
         if let Some(step) = self.objection(next.is_ok()) {
             return step;
-        }
-        // A request about backups must carry the id of the table whose tags the decision has just read.
-        if self.context.tagged_table_id != tagged_before && has_no_tables {
-            next = self.operation.start(&self.context);
         }
         let is_stale = next.is_err();
         let mut step = self.step(next, is_stale);
@@ -503,6 +497,10 @@ impl Call {
                 let send =
                     |request| Task::Send(NativeRequest { invocation: self.invocation, ..request });
                 Step::Submit(requests.into_iter().map(send).collect())
+            }
+            Ok(Next::Archive(table, action)) => {
+                let table_id = self.context.tagged_table_id;
+                self.step(Ok(operations::archive_request(table, *action, table_id)), false)
             }
             Ok(Next::Resolve) => {
                 self.is_fresh = true;

@@ -3,7 +3,7 @@
 use forebay_core::message::{AdminRequest, ArchivedAdminReply, ErrorCode, Kind};
 use serde::{Deserialize, Serialize};
 
-use super::{Context, Next};
+use super::Next;
 use crate::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 use crate::error::{Error, Exception, Result, capitalized};
 use crate::native::{NativeReply, NativeRequest, unreadable};
@@ -14,8 +14,13 @@ struct Admin<T> {
     backup: T,
 }
 
-pub(super) fn send(context: &Context, table: &str, action: BackupAction) -> Next {
-    let backup = BackupCall { table: table.to_owned(), action, table_id: context.tagged_table_id };
+pub(super) fn send(table: &str, action: BackupAction) -> Next {
+    Next::Archive(table.to_owned(), Box::new(action))
+}
+
+/// The request for a [`Next::Archive`]. See [`BackupCall::table_id`] for `table_id`.
+pub(crate) fn archive_request(table: String, action: BackupAction, table_id: Option<u64>) -> Next {
+    let backup = BackupCall { table, action, table_id };
     let command = serde_json::to_vec(&Admin { backup }).expect("plain data serializes");
     Next::send(NativeRequest::new(&AdminRequest { command: &command }))
 }

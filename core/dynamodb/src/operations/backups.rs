@@ -56,8 +56,8 @@ impl Operation for OneBackup {
         std::slice::from_ref(&self.table)
     }
 
-    fn start(&mut self, context: &Context) -> Result<Next> {
-        Ok(archive_call::send(context, &self.table, self.action.clone()))
+    fn start(&mut self, _: &Context) -> Result<Next> {
+        Ok(archive_call::send(&self.table, self.action.clone()))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
@@ -204,9 +204,9 @@ impl Operation for List {
         std::slice::from_ref(&self.table)
     }
 
-    fn start(&mut self, context: &Context) -> Result<Next> {
+    fn start(&mut self, _: &Context) -> Result<Next> {
         let table = if self.table == ALL_TABLES { "" } else { &self.table };
-        Ok(archive_call::send(context, table, self.action.clone()))
+        Ok(archive_call::send(table, self.action.clone()))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {

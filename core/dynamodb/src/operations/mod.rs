@@ -59,12 +59,14 @@ use forebay_core::table::{IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
 use crate::auth::{Principal, Right};
+use crate::backup::BackupAction;
 use crate::call::{Options, Placement};
 use crate::error::{Error, Exception, Result};
 use crate::json::{Params, check_value_types};
 use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
 use crate::transfer::Direction::{Export, Import};
+pub(crate) use archive_call::archive_request;
 pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
 pub(crate) use names::{is_internal, name_in_arn};
@@ -110,6 +112,8 @@ impl Context {
 #[derive(Debug)]
 pub(crate) enum Next {
     Send(Vec<NativeRequest>),
+    /// Ask the archive about this table. The call builds the request, because that depends on the policies' decision.
+    Archive(String, Box<BackupAction>),
     /// [`Operation::table_names`] has changed: look them up, uncached, and call [`Operation::start`] again.
     Resolve,
     /// Call [`Operation::located`] for these keys.

@@ -136,7 +136,7 @@ impl Operation for Restore {
             kms_key: self.target.encryption.as_ref().map(|it| it.key_arn(context)).transpose()?,
             enforce_capacity: context.options.enforce_capacity,
         };
-        Ok(archive_call::send(context, &self.source, action))
+        Ok(archive_call::send(&self.source, action))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {

@@ -213,7 +213,7 @@ impl Operation for TransferCall {
         if matches!(&action, TransferAction::Begin { request, .. } if needs_version_15(request)) {
             action = TransferAction::Gated(action.into());
         }
-        Ok(archive_call::send(context, table, BackupAction::Transfer(self.direction, action)))
+        Ok(archive_call::send(table, BackupAction::Transfer(self.direction, action)))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
