@@ -57,8 +57,8 @@ use crate::replication::{Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};
 use crate::tls::{
-    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, NodeTls, Port,
-    PortKind, TlsError,
+    Arrival, Dial, HANDSHAKES_MAX, Handshaker, HandshakerPlan, Mailbox, NodeTls, Port, PortKind,
+    TlsError,
 };
 use config::{ClusterPlace, NodeConfig};
 use shard_thread::{Hello, Ports, Secure, ShardPlan};
@@ -654,7 +654,7 @@ fn open_tls_ports(
     tls: &Arc<NodeTls>,
     count: usize,
 ) -> Result<TlsPorts, NodeError> {
-    let (dial, dials) = tokio::sync::mpsc::channel(DIALS_QUEUE);
+    let (dial, dials) = tokio::sync::mpsc::channel(HANDSHAKES_MAX);
     let (mut listeners, mut mailboxes, mut shards) = (Vec::new(), Vec::new(), VecDeque::new());
     for shard in 0..count {
         let mut addresses = Vec::new();
@@ -667,7 +667,7 @@ fn open_tls_ports(
             addresses.push(listener.local_addr().map_err(NodeError::Thread)?);
             listeners.push(Port { listener, shard: Some(shard), which });
         }
-        let (mailbox, arrivals) = lane(ARRIVALS_QUEUE);
+        let (mailbox, arrivals) = lane(HANDSHAKES_MAX);
         mailboxes.push(mailbox);
         shards.push_back(Secure {
             tls: Arc::clone(tls),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -17,6 +18,9 @@ use crate::machine::SendBuf;
 /// The limit on a handshake while no other connection needs its seat. A client that opens thousands of connections on
 /// one thread takes many seconds for them.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(60);
+
+/// A finished handshake: its keys, and the plaintext that came with its end.
+pub(super) type Shaken = (Records, Vec<u8>);
 
 /// Runs `receive` for each connection that gets one of the `seats`, and counts those that are closed before it ends.
 pub(super) async fn accept_handshakes<F: Future<Output = ()> + Send + 'static>(
@@ -38,19 +42,20 @@ pub(super) async fn accept_handshakes<F: Future<Output = ()> + Send + 'static>(
     accept(listener, (seats, PATIENCE_NANOS), is_jammed, evicted, serve).await;
 }
 
-/// Carries out a handshake in which the client may send `bytes_max`. Returns the plaintext that came with its end.
+/// Carries out a handshake in which the client may send `bytes_max`.
 ///
 /// Only a complete flight counts as progress, so a client cannot keep its seat by sending a byte at a time.
 pub(super) async fn shake_accepted(
     stream: &mut TcpStream,
-    records: &mut Records,
+    config: Arc<ServerConfig>,
     bytes_max: usize,
     seat: &Seat,
-) -> Result<Vec<u8>, ShakeError> {
+) -> Result<Shaken, ShakeError> {
     if stream.peek(&mut [0]).await? == 0 {
         return Err(ShakeError::Left { silently: true });
     }
     let mut first_step = Some(seat.queue().await);
+    let mut records = Records::serving(config);
     let (mut early, mut scratch, mut piece, mut total) = (Vec::new(), Vec::new(), vec![0; 4096], 0);
     while !records.is_ready() {
         if total > bytes_max {
@@ -72,5 +77,5 @@ pub(super) async fn shake_accepted(
         }
         received?;
     }
-    Ok(early)
+    Ok((records, early))
 }

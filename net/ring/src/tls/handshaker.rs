@@ -25,33 +25,28 @@ use std::time::{Duration, Instant};
 
 use forebay_core::message::peer::{HelloRefusal, HelloRefused};
 use forebay_core::message::{ErrorCode, ErrorReply};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
-use super::accepted::{accept_handshakes, shake_accepted};
+use super::accepted::{Shaken, accept_handshakes, shake_accepted};
 use super::refusals::Log;
 use super::{
     NodeTls, RecordError, Records, Refusal, Refusals, Role, ShakeError, TlsError, begins_tls, shake,
 };
 use crate::accept::Seat;
 use crate::frame;
-use crate::lane::{Sender, Waker};
+use crate::lane::{Receiver, Sender, Waker, channel};
+use crate::link::LinkSettings;
+use crate::lobby::PATIENCE_NANOS;
 use crate::machine::SendBuf;
 
-/// The seats for handshakes, per port and event loop. Each holds a few kilobytes.
-pub(super) const HANDSHAKES_MAX: usize = 256;
-/// The timeout for a dial and its handshake. It matches the links' own.
-const DIAL_MAX: Duration = Duration::from_secs(1);
-/// The capacity of the queue of dials.
-pub const DIALS_QUEUE: usize = 256;
-/// The capacity of a shard's mailbox.
-pub const ARRIVALS_QUEUE: usize = 256;
-/// How long a rejected connection stays open, so that the other side can read the reason.
-const LINGER_MAX: Duration = Duration::from_millis(500);
+/// The connections that one event loop may have at each stage: among the dials, in a port's seats, and in its mailbox.
+/// Each holds a few kilobytes.
+pub const HANDSHAKES_MAX: usize = 256;
 /// How often rejections are logged.
 const LOG_TICK: Duration = Duration::from_secs(1);
 
@@ -86,6 +81,12 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
+    /// Returns the mailbox, and the event loop's end of it.
+    pub(super) fn new(waker: Waker) -> (Mailbox, Receiver<Arrival>) {
+        let (arrivals, received) = channel(HANDSHAKES_MAX);
+        (Mailbox { arrivals, waker }, received)
+    }
+
     /// Returns the arrival if the mailbox is full.
     pub(super) fn send(mailbox: &Mutex<Mailbox>, arrival: Arrival) -> Result<(), Arrival> {
         let mut mailbox = mailbox.lock().unwrap_or_else(PoisonError::into_inner);
@@ -246,16 +247,6 @@ pub(super) async fn log(refusals: Arc<Refusals>) {
     }
 }
 
-/// The reason under which a failed handshake is counted, if any.
-pub(super) fn judge(error: &ShakeError) -> Option<Refusal> {
-    match error {
-        ShakeError::Records(error) => Some(error.refusal()),
-        // A port probe, such as a health check.
-        ShakeError::Left { silently: true } => None,
-        ShakeError::Left { .. } | ShakeError::Io(_) => Some(Refusal::BrokenOff),
-    }
-}
-
 impl Shared {
     /// Runs the handshake of an accepted connection.
     async fn receive(
@@ -266,101 +257,82 @@ impl Shared {
         shard: usize,
         which: PortKind,
     ) {
-        let whom = || format!("from {from}");
-        if self.tls.accepts_plain_text() {
-            let mut first = [0];
-            if matches!(stream.peek(&mut first).await, Ok(1)) && !begins_tls(first[0]) {
-                return self.hand_over(stream, None, which, shard, None, whom);
-            }
-        }
-        let loaded = self.tls.loaded();
-        let config = match which {
-            PortKind::Native => &loaded.clients,
-            PortKind::Peer => &loaded.peers,
-        };
-        let mut records = Records::serving(Arc::clone(config));
-        let refusals = self.tls.refusals();
-        // A chain of certificates may be as long as `records` allows.
-        match shake_accepted(&mut stream, &mut records, usize::MAX, seat).await {
-            Ok(early) => self.hand_over(stream, Some((records, early)), which, shard, None, whom),
-            Err(error) => {
-                if let Some(refusal) = judge(&error) {
-                    let whom = match which {
-                        PortKind::Native => "a client",
-                        PortKind::Peer => "a peer",
-                    };
-                    refusals.count(refusal, || format!("{whom} at {from}: {error}"));
-                }
-                if let ShakeError::Records(error) = error {
-                    tell(&mut stream, &error, which).await;
+        let mut first = [0];
+        let is_plain = self.tls.accepts_plain_text()
+            && matches!(stream.peek(&mut first).await, Ok(1))
+            && !begins_tls(first[0]);
+        let mut secured = None;
+        if !is_plain {
+            let loaded = self.tls.loaded();
+            let (config, whom) = match which {
+                PortKind::Native => (&loaded.clients, "a client"),
+                PortKind::Peer => (&loaded.peers, "a peer"),
+            };
+            // A chain of certificates may be as long as the records allow.
+            match shake_accepted(&mut stream, Arc::clone(config), usize::MAX, seat).await {
+                Ok(shaken) => secured = Some(shaken),
+                Err(error) => {
+                    let (whom, hint) = (format!("{whom} at {from}"), tls_required(which));
+                    return reject(stream, &error, self.tls.refusals(), &whom, &hint).await;
                 }
             }
         }
+        self.hand_over(stream, secured, which, shard, None, || format!("from {from}"));
     }
 
-    /// Connects to a peer for a shard.
-    async fn dial(&self, dial: Dial) {
-        let Dial { shard, token, address, is_plain } = dial;
-        if is_plain && self.tls.accepts_plain_text() {
-            return self.dial_in_plain_text(dial).await;
-        }
-        let mut early = Vec::new();
-        let config = Arc::clone(&self.tls.loaded().dialing);
-        let dialed = timeout(DIAL_MAX, async {
-            let mut stream = TcpStream::connect(address).await?;
-            let mut records = Records::dialing(config);
-            shake(&mut stream, &mut records, &mut early).await?;
-            Ok::<_, ShakeError>((stream, records))
+    /// Connects to a peer for a shard, and tells the shard if that fails.
+    async fn dial(&self, Dial { shard, token, address, is_plain }: Dial) {
+        let is_passed = self.connect(address, is_plain).await.is_some_and(|(stream, secured)| {
+            let whom = || format!("to {address}");
+            self.hand_over(stream, secured, PortKind::Peer, shard, Some(token), whom)
         });
-        let refusals = self.tls.refusals();
-        match dialed.await {
-            Ok(Ok((stream, records))) => {
-                let whom = || format!("to {address}");
-                let secured = Some((records, early));
-                self.hand_over(stream, secured, PortKind::Peer, shard, Some(token), whom);
-            }
-            // The peer had a certificate, but was restarted without it.
-            Ok(Err(
-                ShakeError::Records(RecordError::NotTls)
-                | ShakeError::Left { .. }
-                | ShakeError::Io(_),
-            )) if self.tls.accepts_plain_text() => self.dial_in_plain_text(dial).await,
-            Ok(Err(error)) => {
-                if let ShakeError::Records(records) = &error {
-                    refusals.count(records.refusal(), || format!("the peer at {address}: {error}"));
+        if !is_passed {
+            // If this is lost too, the link times out.
+            let _ = Mailbox::send(&self.mailboxes[shard], Arrival::DialFailed { token });
+        }
+    }
+
+    /// A timeout is not counted here: the node may be down, and the links report that.
+    async fn connect(&self, to: SocketAddr, is_plain: bool) -> Option<(TcpStream, Option<Shaken>)> {
+        let dial_max = Duration::from_nanos(LinkSettings::DEFAULT.dial_nanos_max);
+        if !(is_plain && self.tls.accepts_plain_text()) {
+            let config = Arc::clone(&self.tls.loaded().dialing);
+            let dialed = timeout(dial_max, async {
+                let mut stream = TcpStream::connect(to).await?;
+                let (mut records, mut early) = (Records::dialing(config), Vec::new());
+                shake(&mut stream, &mut records, &mut early).await?;
+                Ok::<_, ShakeError>((stream, Some((records, early))))
+            });
+            match dialed.await.ok()? {
+                Ok(connected) => return Some(connected),
+                // The peer had a certificate, but was restarted without it.
+                Err(
+                    ShakeError::Records(RecordError::NotTls)
+                    | ShakeError::Left { .. }
+                    | ShakeError::Io(_),
+                ) if self.tls.accepts_plain_text() => {}
+                Err(ref error @ ShakeError::Records(ref records)) => {
+                    let words = || format!("the peer at {to}: {error}");
+                    self.tls.refusals().count(records.refusal(), words);
+                    return None;
                 }
-                self.send(shard, Arrival::DialFailed { token });
-            }
-            // A timeout is not counted here: the node may be down, and the links report that.
-            Err(_) => {
-                self.send(shard, Arrival::DialFailed { token });
+                Err(_) => return None,
             }
         }
+        // A peer without a certificate is trusted as it was before TLS was enabled.
+        Some((timeout(dial_max, TcpStream::connect(to)).await.ok()?.ok()?, None))
     }
 
-    /// Connects to a peer without a certificate, which is trusted as it was before TLS was enabled.
-    async fn dial_in_plain_text(&self, dial: Dial) {
-        let Dial { shard, token, address, .. } = dial;
-        match timeout(DIAL_MAX, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => {
-                let whom = || format!("to {address}");
-                self.hand_over(stream, None, PortKind::Peer, shard, Some(token), whom);
-            }
-            _ => {
-                self.send(shard, Arrival::DialFailed { token });
-            }
-        }
-    }
-
+    /// Passes a connection to its shard. Returns false, and counts the reason, if that fails.
     fn hand_over(
         &self,
         stream: TcpStream,
-        secured: Option<(Records, Vec<u8>)>,
+        secured: Option<Shaken>,
         which: PortKind,
         shard: usize,
         dialed: Option<u64>,
         whom: impl Fn() -> String,
-    ) {
+    ) -> bool {
         let refusals = self.tls.refusals();
         let (listener, roles) = match which {
             PortKind::Native => (0, Role::DIALERS),
@@ -376,24 +348,15 @@ impl Shared {
             Ok(descriptor) => descriptor,
             Err(error) => {
                 refusals.count(Refusal::BrokenOff, || format!("{}: {error}", whom()));
-                if let Some(token) = dialed {
-                    self.send(shard, Arrival::DialFailed { token });
-                }
-                return;
+                return false;
             }
         };
         if secured.is_some() {
             refusals.shaken();
         }
         let adopted = Adopted { descriptor, listener, dialed, secured };
-        if !self.send(shard, Arrival::Connection(Box::new(adopted))) {
-            refusals.count(Refusal::ShardFull, whom);
-        }
-    }
-
-    /// Returns false if the shard's mailbox is full. If a dial's result is lost, its link times out.
-    fn send(&self, shard: usize, arrival: Arrival) -> bool {
-        Mailbox::send(&self.mailboxes[shard], arrival).is_ok()
+        let sent = Mailbox::send(&self.mailboxes[shard], Arrival::Connection(Box::new(adopted)));
+        sent.inspect_err(|_| refusals.count(Refusal::ShardFull, whom)).is_ok()
     }
 }
 
@@ -405,11 +368,11 @@ pub(super) fn to_blocking(stream: TcpStream) -> io::Result<OwnedFd> {
     Ok(stream.into())
 }
 
-/// Sends the reason for a rejection, in plaintext if the other side does not use TLS.
-async fn tell(stream: &mut TcpStream, error: &RecordError, which: PortKind) {
+/// What a plaintext connection is told, in the port's own protocol.
+fn tls_required(which: PortKind) -> SendBuf {
     let mut out = SendBuf::new();
-    match (error, which) {
-        (RecordError::NotTls, PortKind::Native) => {
+    match which {
+        PortKind::Native => {
             let reply = ErrorReply {
                 code: ErrorCode::InvalidRequest as u16,
                 retry_after_micros: 0,
@@ -419,24 +382,35 @@ async fn tell(stream: &mut TcpStream, error: &RecordError, which: PortKind) {
             };
             frame::append(&mut out, 0, &reply);
         }
-        (RecordError::NotTls, PortKind::Peer) => {
+        PortKind::Peer => {
             frame::append_peer(&mut out, &HelloRefused::of(HelloRefusal::WrongAuthentication));
         }
-        _ => {}
     }
-    linger(stream, &out).await;
+    out
 }
 
-/// Sends the last bytes, and lets the other side read them: a close with unread bytes would send a reset, which can
-/// destroy them.
-pub(super) async fn linger(stream: &mut TcpStream, last: &[u8]) {
+/// Counts a failed handshake, and closes its connection. A client that does not use TLS gets the `plain_reply`.
+pub(super) async fn reject(
+    mut stream: TcpStream,
+    error: &ShakeError,
+    refusals: &Refusals,
+    whom: &str,
+    plain_reply: &[u8],
+) {
+    let words = || format!("{whom}: {error}");
+    match error {
+        ShakeError::Records(error) => refusals.count(error.refusal(), words),
+        // A port probe, such as a health check.
+        ShakeError::Left { silently: true } => return,
+        ShakeError::Left { .. } | ShakeError::Io(_) => refusals.count(Refusal::BrokenOff, words),
+    }
+    // A close with unread bytes would send a reset, which can destroy the reason before the other side has read it.
     let linger = async {
-        stream.write_all(last).await?;
+        if matches!(error, ShakeError::Records(RecordError::NotTls)) {
+            stream.write_all(plain_reply).await?;
+        }
         stream.shutdown().await?;
-        let mut unread = vec![0; 4096];
-        while stream.read(&mut unread).await? > 0 {}
-        io::Result::Ok(())
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    // The other side may never read it.
-    let _ = timeout(LINGER_MAX, linger).await;
+    let _ = timeout(Duration::from_nanos(PATIENCE_NANOS), linger).await;
 }

@@ -3,22 +3,19 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use forebay_client::tls::https_server;
 use forebay_dynamodb::http::{CommonHeaders, Framing, Response};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
 
 use super::accepted::{accept_handshakes, shake_accepted};
-use super::handshaker::{
-    ARRIVALS_QUEUE, Adopted, Arrival, Handshaker, Mailbox, Secured, judge, linger, log, to_blocking,
-};
-use super::{RecordError, Records, Refusal, Refusals, Role, RoleTls, ShakeError, TlsError};
-use crate::accept::{ACCEPT_PAUSE, Seat};
-use crate::lane::{Waker, channel};
+use super::handshaker::{Handshaker, Secured, log, reject};
+use super::shared_port::Threads;
+use super::{Refusal, Refusals, Role, RoleTls, TlsError};
+use crate::accept::Seat;
+use crate::lane::Waker;
 
 /// The seats for handshakes. They take at most a quarter of the process's files.
 pub const HTTPS_HANDSHAKES_MAX: usize = 4096;
@@ -63,15 +60,6 @@ pub struct Https {
     refusals: Arc<Refusals>,
 }
 
-/// Where connections go after their handshakes.
-#[derive(Debug)]
-struct Threads {
-    mailboxes: Vec<Mutex<Mailbox>>,
-    next: AtomicUsize,
-    /// The number by which the machine knows the port.
-    listener: usize,
-}
-
 impl Https {
     pub fn read(files: &HttpsFiles) -> Result<Https, TlsError> {
         let loaded = RwLock::new(files.load()?);
@@ -99,14 +87,8 @@ impl Https {
         wakers: Vec<Waker>,
         is_jammed: impl Fn() -> bool + Send + 'static,
     ) -> Result<(Handshaker, Vec<RoleTls>), TlsError> {
-        let ends = wakers.into_iter().map(|waker| {
-            let (arrived, arrivals) = channel(ARRIVALS_QUEUE);
-            let role_tls = RoleTls::for_clients(Arc::clone(&self.refusals), arrivals);
-            (Mutex::new(Mailbox { arrivals: arrived, waker }), role_tls)
-        });
-        let (mailboxes, per_thread) = ends.unzip();
-        let threads = Arc::new(Threads { mailboxes, next: AtomicUsize::new(0), listener });
-        let loops = threads.mailboxes.len();
+        let loops = wakers.len();
+        let (threads, per_thread) = Threads::new(listener, wakers, &self.refusals);
         let handshaker = Handshaker::spawn(None, super::handshake_threads(loops), || {
             socket.set_nonblocking(true)?;
             let (https, refusals) = (Arc::clone(self), Arc::clone(&self.refusals));
@@ -136,39 +118,24 @@ impl Https {
     ) {
         let whom = || format!("an HTTPS client at {from}");
         let config = Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner).0);
-        let mut records = Records::serving(config);
-        let early = match shake_accepted(&mut stream, &mut records, HANDSHAKE_BYTES_MAX, seat).await
-        {
-            Ok(early) => early,
+        let shaken = shake_accepted(&mut stream, config, HANDSHAKE_BYTES_MAX, seat).await;
+        let (records, early) = match shaken {
+            Ok(shaken) => shaken,
             Err(error) => {
-                if let Some(refusal) = judge(&error) {
-                    self.refusals.count(refusal, || format!("{}: {error}", whom()));
-                }
                 let mut reply = Vec::new();
-                if matches!(error, ShakeError::Records(RecordError::NotTls)) {
-                    let write = |bytes: &[u8]| reply.extend_from_slice(bytes);
-                    let unix_seconds = std::time::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs());
-                    let common = CommonHeaders { unix_seconds, ..CommonHeaders::default() };
-                    Response::https_required().encode(Framing::default(), common, write);
-                }
-                return linger(&mut stream, &reply).await;
+                let unix_seconds = std::time::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs());
+                let common = CommonHeaders { unix_seconds, ..CommonHeaders::default() };
+                let write = |bytes: &[u8]| reply.extend_from_slice(bytes);
+                Response::https_required().encode(Framing::default(), common, write);
+                return reject(stream, &error, &self.refusals, &whom(), &reply).await;
             }
         };
-        let Ok(descriptor) = to_blocking(stream) else {
-            return self.refusals.count(Refusal::BrokenOff, whom);
-        };
         // Without a certificate, the client has the least role and no name.
-        let secured =
-            Some(Secured { role: Some(Role::Client), name: String::new(), records, early });
-        let adopted = Adopted { descriptor, listener: threads.listener, dialed: None, secured };
-        let mut arrival = Arrival::Connection(Box::new(adopted));
+        let secured = Secured { role: Some(Role::Client), name: String::new(), records, early };
         // The seat stays taken, so that further connections wait in the listen queue while the threads are busy.
         seat.serve();
-        loop {
-            let thread = threads.next.fetch_add(1, Ordering::Relaxed) % threads.mailboxes.len();
-            let Err(returned) = Mailbox::send(&threads.mailboxes[thread], arrival) else { return };
-            arrival = returned;
-            sleep(ACCEPT_PAUSE).await;
+        if threads.hand_over(stream, Some(secured)).await.is_err() {
+            self.refusals.count(Refusal::BrokenOff, whom);
         }
     }
 }

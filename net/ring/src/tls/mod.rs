@@ -32,7 +32,7 @@
 //! | `handshaker` | accepts, dials and runs handshakes in the control lane |
 //! | `accepted` | the server's side of a handshake |
 //! | `https` | the port of the DynamoDB API, where clients present no certificate |
-//! | `plain_port` | a port without TLS that several threads share |
+//! | `shared_port` | passes a port's connections to several threads in turn |
 //! | `refusals` | counts and logs rejected connections |
 //!
 //! Not supported: revocation lists (replace the CA instead), per-table client permissions, and kernel TLS.
@@ -43,9 +43,9 @@ mod handshaker;
 mod https;
 mod layer;
 mod node;
-mod plain_port;
 mod refusals;
 mod role_thread;
+mod shared_port;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -59,8 +59,8 @@ pub use node::NodeTls;
 pub use refusals::Refusals;
 
 pub use handshaker::{
-    ARRIVALS_QUEUE, Adopted, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, Port,
-    PortKind, Secured, handshake_threads,
+    Adopted, Arrival, Dial, HANDSHAKES_MAX, Handshaker, HandshakerPlan, Mailbox, Port, PortKind,
+    Secured, handshake_threads,
 };
 pub use https::Https;
 pub use layer::Layer;

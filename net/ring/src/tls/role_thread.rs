@@ -22,12 +22,12 @@ use forebay_core::time::Nanos;
 use tokio::sync::mpsc;
 
 use super::handshaker::{
-    ARRIVALS_QUEUE, Adopted, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, Port,
-    PortKind, Secured,
+    Adopted, Arrival, Dial, HANDSHAKES_MAX, Handshaker, HandshakerPlan, Mailbox, Port, PortKind,
+    Secured,
 };
 use super::layer::Layer;
 use super::{NodeTls, Refusal, Refusals, Role, TlsError};
-use crate::lane::{Receiver, Waker, channel};
+use crate::lane::{Receiver, Waker};
 use crate::machine::{ANONYMOUS, CloseReason, ConnId, Effects, Machine, SendBuf, Sender};
 use crate::ring::{RingConfig, RingError, listen};
 
@@ -79,7 +79,7 @@ impl RoleTls {
         threads: Vec<(SocketAddr, Waker)>,
         shares_port: bool,
     ) -> Result<(Handshaker, Vec<(SocketAddr, RoleTls)>), TlsPortError> {
-        let (dial, dials) = mpsc::channel(DIALS_QUEUE);
+        let (dial, dials) = mpsc::channel(HANDSHAKES_MAX);
         let (mut listeners, mut mailboxes, mut per_thread) = (Vec::new(), Vec::new(), Vec::new());
         for (thread, (at, waker)) in threads.into_iter().enumerate() {
             if thread == 0 || !shares_port {
@@ -90,8 +90,8 @@ impl RoleTls {
             }
             let port = listeners.last().expect("the first thread has one");
             let addr = port.listener.local_addr().map_err(TlsError::Threads)?;
-            let (arrived, arrivals) = channel(ARRIVALS_QUEUE);
-            mailboxes.push(Mailbox { arrivals: arrived, waker });
+            let (mailbox, arrivals) = Mailbox::new(waker);
+            mailboxes.push(mailbox);
             let role_tls = RoleTls::for_clients(tls.shared_refusals(), arrivals);
             per_thread.push((
                 addr,

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind};
 use super::authority::{Authority, Time};
 use crate::lane::Wakeup;
 use crate::ring::listen;
-use crate::tls::{ARRIVALS_QUEUE, Handshaker, Https, HttpsFiles, RoleTls};
+use crate::tls::{HANDSHAKES_MAX, Handshaker, Https, HttpsFiles, RoleTls};
 
 struct Port {
     address: SocketAddr,
@@ -72,7 +72,7 @@ fn a_session_resumes_after_many_others_and_finished_handshakes_wait_for_a_busy_r
     let mut resuming = port.config.clone();
     resuming.resumption = Resumption::default();
     assert_eq!(port.shake(&resuming).0, HandshakeKind::Full);
-    let others = Vec::from_iter((0..ARRIVALS_QUEUE + 10).map(|_| port.shake(&port.config).1));
+    let others = Vec::from_iter((0..HANDSHAKES_MAX + 10).map(|_| port.shake(&port.config).1));
     assert_eq!(port.shake(&resuming).0, HandshakeKind::Resumed);
     assert!(others.iter().all(is_open));
 }
