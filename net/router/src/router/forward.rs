@@ -2,6 +2,7 @@
 //! shard, follows redirects, and delivers the response or an error.
 
 use std::cmp::Reverse;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use forebay_client::availability::Outcome;
@@ -27,7 +28,7 @@ use crate::frame::{self, Frame, Header};
 /// The router's retry policy. If a busy shard rejects a request, the router does not retry but passes the rejection on
 /// to the client, because only the client knows how long it can wait. The router searches for a group's leader until
 /// the request's deadline.
-const POLICY: Policy = Policy {
+pub(super) const POLICY: Policy = Policy {
     retries_max: 0,
     redirects_max: u32::MAX,
     repeats_reads: true,
@@ -37,8 +38,6 @@ const POLICY: Policy = Policy {
 };
 /// The retry delay when no leader is known.
 const NO_LEADER_NANOS: u64 = 20 * Nanos::PER_MILLI;
-/// The retry delay of a write that has found the shard's or the router's queue full.
-const FULL_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// The longest time for which the router retries a request that waits for one of two things: for a new leader of the
 /// system group to load the tables, or for space in a full queue.
 const HELD_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
@@ -119,31 +118,20 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// A shard's response, classified as either a regular reply, or a rejection (an error or a redirect to the leader).
-enum Answer {
-    Reply,
-    Refused(routing::Refusal<std::net::SocketAddr>),
-}
-
-fn answer(frame: &Frame<'_>, reached: std::net::IpAddr) -> Option<Answer> {
-    let retry_after = |micros: u64| (micros > 0).then(|| micros.saturating_mul(Nanos::PER_MICRO));
-    if frame.kind == Kind::NotLeaderReply as u16 {
+/// Decodes a shard's response as an error or a redirect to the leader. None for a regular reply, and for an error that
+/// this binary cannot decode.
+fn rejection(frame: &Frame<'_>, reached: IpAddr) -> Option<routing::Refusal<SocketAddr>> {
+    let (code, micros, leader) = if frame.kind == Kind::NotLeaderReply as u16 {
         let reply = frame.message::<ArchivedNotLeaderReply>()?;
-        return Some(Answer::Refused(routing::Refusal {
-            code: ErrorCode::NotLeader,
-            retry_after_nanos: retry_after(reply.retry_after_micros.to_native()),
-            leader: reply.leader(reached),
-        }));
-    }
-    if frame.kind == Kind::ErrorReply as u16 {
+        (ErrorCode::NotLeader, reply.retry_after_micros.to_native(), reply.leader(reached))
+    } else if frame.kind == Kind::ErrorReply as u16 {
         let reply = frame.message::<ArchivedErrorReply<'_>>()?;
-        return Some(Answer::Refused(routing::Refusal {
-            code: ErrorCode::from_wire(reply.code.to_native())?,
-            retry_after_nanos: retry_after(reply.retry_after_micros.to_native()),
-            leader: None,
-        }));
-    }
-    Some(Answer::Reply)
+        (ErrorCode::from_wire(reply.code.to_native())?, reply.retry_after_micros.to_native(), None)
+    } else {
+        return None;
+    };
+    let retry_after_nanos = (micros > 0).then(|| micros.saturating_mul(Nanos::PER_MICRO));
+    Some(routing::Refusal { code, retry_after_nanos, leader })
 }
 
 /// Whether the frame is a shard's notice that it has shut down. A shard sends that notice after it has responded to
@@ -173,36 +161,24 @@ impl Router {
         self.carry_out(slot, step);
     }
 
-    /// Completes the request with an error if the router throttles it. Returns true if the request is not throttled,
-    /// and may be sent.
+    /// Returns true if the request may be sent. Otherwise throttles it, because one of its token buckets is empty, or
+    /// because it writes to a table whose calls hold most of this thread's connections. A retry's lookup always passes,
+    /// because its refusal would leave the write's outcome unknown.
     #[inline]
     pub(super) fn admit(&mut self, slot: u32) -> bool {
-        let Err(refusal) = self.throttle(slot) else { return true };
+        let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
+        let is_crowded = self.limit.is_crowded_by(request.table, in_flight);
+        if !is_crowded && self.throttles.is_empty() || request.is_in_doubt() {
+            return true;
+        }
+        let refusal = Keys::of(request).and_then(|keys| match request.caller.writes_item() {
+            true if is_crowded => Some(Refusal::shed().retry_after(super::LOOK_NANOS)),
+            _ => self.throttles.admit(keys).err(),
+        });
+        let Some(refusal) = refusal else { return true };
         self.context.metrics.throttled.add(1);
         self.refuse(slot, &refusal);
         false
-    }
-
-    /// Rejects the request in the router, so that it never reaches a shard, in two cases. In the first, one of the
-    /// router's token buckets for the request is empty. The router keeps such buckets for requests that shards have
-    /// recently throttled. In the second, the request writes to a table whose requests occupy most of this thread's
-    /// client connections.
-    #[inline]
-    fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
-        let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
-        let is_crowded = self.limit.is_crowded_by(request.table, in_flight);
-        if !is_crowded && self.throttles.is_empty() {
-            return Ok(());
-        }
-        if request.is_in_doubt() {
-            return self.admit_lookup(slot, is_crowded);
-        }
-        match Keys::of(request) {
-            Some(_) if is_crowded && request.caller.writes_item() => {
-                Err(Refusal::shed().retry_after(FULL_NANOS))
-            }
-            keys => keys.map_or(Ok(()), |keys| self.throttles.admit(keys, self.now)),
-        }
     }
 
     /// Updates the router's token buckets for the request, according to whether the shard's final response has
@@ -226,14 +202,13 @@ impl Router {
         request.attempt = Some(Attempt::new(kind, POLICY, request.deadline, turn));
     }
 
-    /// Returns the request's next step, as its retry state machine (`Attempt`) decides it. The closure `ask` calls the
-    /// appropriate method of that state machine. Its arguments are the state machine, and the group's members according
-    /// to the request's current route.
-    fn decide(
+    /// Calls `ask` with the request's retry state machine (`Attempt`), and with the group's members according to the
+    /// request's current route.
+    fn decide<T>(
         &mut self,
         slot: u32,
-        ask: impl FnOnce(&mut Attempt<At>, &mut Known<'_>) -> Step<At>,
-    ) -> Step<At> {
+        ask: impl FnOnce(&mut Attempt<At>, &mut Known<'_>) -> T,
+    ) -> T {
         let request = self.requests.at(slot);
         let route = request.route.as_deref().expect("its route is known");
         let mut known = Known { route, upstreams: &mut self.upstreams, now: self.now };
@@ -335,37 +310,26 @@ impl Router {
 
     /// Fails a request for which no response will come.
     fn give_up(&mut self, slot: u32, reason: &Reason<At>) {
-        let refusal = match reason {
+        let words = match reason {
             Reason::Unknown if self.look_up_lost(slot) => return,
-            Reason::Unknown => Refusal::constant(
-                ErrorCode::LeadershipLost,
-                "the shard that received this write disconnected or timed out; the write's outcome is not known",
+            Reason::Unknown => {
+                let words = "the shard that received this write disconnected or timed out; the write's outcome is not known";
+                return self.refuse(slot, &Refusal::constant(ErrorCode::LeadershipLost, words));
+            }
+            Reason::Lost => {
+                "the shards that received this read disconnected; a new leader may be elected soon"
+            }
+            Reason::Nowhere => "the router has no address for any replica of this key",
+            Reason::Unreachable(at) => &format!(
+                "no replica of this key can be reached; the last one tried was {}",
+                self.upstreams.address(*at)
             ),
-            Reason::Lost => Refusal::constant(
-                ErrorCode::NotLeader,
-                "the shards that received this read disconnected; a new leader may be elected soon",
-            )
-            .retry_after(NO_LEADER_NANOS),
-            Reason::Nowhere => Refusal::constant(
-                ErrorCode::NotLeader,
-                "the router has no address for any replica of this key",
-            )
-            .retry_after(NO_LEADER_NANOS),
-            Reason::Unreachable(at) => Refusal::new(
-                ErrorCode::NotLeader,
-                format!(
-                    "no replica of this key can be reached; the last one tried was {}",
-                    self.upstreams.address(*at)
-                ),
-            )
-            .retry_after(NO_LEADER_NANOS),
-            Reason::Refused | Reason::Timeout => Refusal::constant(
-                ErrorCode::NotLeader,
-                "the router did not find the leader for this key in time",
-            )
-            .retry_after(NO_LEADER_NANOS),
+            Reason::Refused | Reason::Timeout => {
+                "the router did not find the leader for this key in time"
+            }
         };
-        self.refuse(slot, &refusal);
+        let refusal = Refusal::new(ErrorCode::NotLeader, words.to_owned());
+        self.refuse(slot, &refusal.retry_after(NO_LEADER_NANOS));
     }
 
     /// Handles the loss of the connection that the request was queued on. `sent` is true if the request may have
@@ -419,26 +383,22 @@ impl Router {
             payload: frame.payload,
             envelope,
         };
-        let refusal = match answer(frame, self.upstreams.address(at).ip()) {
-            // An error that this binary cannot decode is passed on, because the client may understand it.
-            None | Some(Answer::Reply) => {
-                let request = self.requests.at(slot);
-                let route = request.route.as_deref().expect("its route is known");
-                let mut known = Known { route, upstreams: &mut self.upstreams, now: self.now };
-                request.attempt.as_ref().expect("it has begun").answered(&at, &mut known);
-                self.awaits_upgrade &= request.write.is_none();
-                if request.accepts_stale {
-                    self.context.metrics.stale_reads.add(1);
-                }
-                if request.needs_leader && !request.caller.is_eventual() {
-                    self.http.health.leader_responded(self.now);
-                }
-                self.update_buckets(slot, reply);
-                return self.reply(slot, reply);
+        // An error that this binary cannot decode is passed on, because the client may understand it.
+        let Some(routing::Refusal { code, retry_after_nanos, leader }) =
+            rejection(frame, self.upstreams.address(at).ip())
+        else {
+            self.decide(slot, |attempt, known| attempt.answered(&at, known));
+            let request = self.requests.at(slot);
+            self.awaits_upgrade &= request.write.is_none();
+            if request.accepts_stale {
+                self.context.metrics.stale_reads.add(1);
             }
-            Some(Answer::Refused(refusal)) => refusal,
+            if request.needs_leader && !request.caller.is_eventual() {
+                self.http.health.leader_responded(self.now);
+            }
+            self.update_buckets(slot, reply);
+            return self.reply(slot, reply);
         };
-        let code = refusal.code;
         if code == ErrorCode::UnsupportedVersion && self.requests.at(slot).write.is_some() {
             return self.stamp_refused(slot);
         }
@@ -456,12 +416,9 @@ impl Router {
         if self.confirms_table(slot, code) {
             return;
         }
-        let leader = refusal.leader.and_then(|leader| self.upstreams.shard(leader));
-        let event = Event::Refused(routing::Refusal {
-            code,
-            retry_after_nanos: refusal.retry_after_nanos,
-            leader,
-        });
+        let leader = leader.and_then(|leader| self.upstreams.shard(leader));
+        let event = Event::Refused(routing::Refusal { code, retry_after_nanos, leader });
+        let pause_nanos = retry_after_nanos.unwrap_or(0).max(NO_LEADER_NANOS);
         let (now, random) = (self.now, self.random());
         let step =
             self.decide(slot, |attempt, known| attempt.failed(at, event, now, random, known));
@@ -492,9 +449,9 @@ impl Router {
                 }
                 self.pass_error(slot, code, reply);
             }
-            ErrorCode::Overloaded if let Some(nanos) = self.hold_nanos(slot, envelope.cause()) => {
+            ErrorCode::Overloaded if self.holds(slot, envelope.cause(), pause_nanos) => {
                 self.begin_attempt(slot);
-                self.carry_out(slot, Step::Wait { nanos });
+                self.carry_out(slot, Step::Wait { nanos: pause_nanos });
             }
             // The replica's data is too stale for this eventually consistent read. The replica may be the group's only
             // one, and about to become its leader again. So retry after a pause instead of failing.
@@ -521,21 +478,16 @@ impl Router {
         }
     }
 
-    /// Decides whether the router hides a shard's `Overloaded` error from the client. Returns the delay after which the
-    /// router retries the request, or None if the client gets the error.
-    fn hold_nanos(&mut self, slot: u32, cause: ErrorCause) -> Option<u64> {
+    /// Whether the router hides a shard's `Overloaded` error from the client, and retries after `pause_nanos` itself.
+    fn holds(&mut self, slot: u32, cause: ErrorCause, pause_nanos: u64) -> bool {
         let caller = self.requests.at(slot).caller;
-        let nanos = match cause {
-            // The system group's new leader is still loading the tables. That is the last part of an election, and the
-            // router hides elections from clients.
-            ErrorCause::TablesLoading => NO_LEADER_NANOS,
-            // An overloaded shard slows down a directly connected client by pausing that client's connection. The shard
-            // cannot pause a router's connection, which many clients share, so it rejects the write instead. The router
-            // then slows its native client down, by retrying the write after a delay.
-            ErrorCause::Shed if caller.origin == Origin::Native => FULL_NANOS,
-            _ => return None,
-        };
-        (self.now.since(caller.asked_at) < HELD_NANOS_MAX).then_some(nanos)
+        // Loading the tables is the last part of the system group's election, and the router hides elections.
+        let is_election = cause == ErrorCause::TablesLoading;
+        // An overloaded shard slows down a directly connected client by pausing its connection. It cannot pause a
+        // router's connection, which many clients share, so it rejects the write, and the router slows the client down.
+        let is_native_write = cause == ErrorCause::Shed && caller.origin == Origin::Native;
+        (is_election || is_native_write)
+            && self.now.since(caller.asked_at).saturating_add(pause_nanos) < HELD_NANOS_MAX
     }
 
     /// Sends a batch request once the routes of all its keys are known, and does nothing before then. If the keys

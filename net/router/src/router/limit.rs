@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use forebay_core::message::{ErrorCode, ErrorReply};
 use forebay_core::time::Nanos;
+use forebay_ring::rejections::LOG_INTERVAL;
 
 use super::{Router, http};
 use crate::machine::ConnId;
@@ -19,7 +20,6 @@ use crate::machine::ConnId;
 /// The ring's slots beyond `connections_max`.
 pub(super) const SPARE_CONNECTIONS: u32 = 256;
 pub(super) const FULL: &str = "this router takes no more connections: close some, or raise connections_max and the limit of open files";
-const LOG_NANOS: u64 = 60 * Nanos::PER_SECOND;
 
 /// Enforces the maximum number of client connections.
 #[derive(Debug, Default)]
@@ -90,14 +90,14 @@ impl Router {
         }
     }
 
-    /// Publishes the number of rejected connections, and logs it at most once a minute.
+    /// Publishes the number of rejected connections, and logs it as rarely as other rejections.
     pub(super) fn report_refused(&mut self) {
         let (total, limit) =
             (self.limit.refused + self.ring.refused.load(Relaxed), &mut self.limit);
         self.context.metrics.connections_refused.set_total(total);
         if total > limit.logged && self.now >= limit.log_at {
             tracing::warn!(refused = total - limit.logged, "{FULL}");
-            (limit.logged, limit.log_at) = (total, self.now + LOG_NANOS);
+            (limit.logged, limit.log_at) = (total, self.now + LOG_INTERVAL.as_nanos() as u64);
         }
     }
 }

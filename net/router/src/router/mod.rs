@@ -343,7 +343,7 @@ impl Router {
             }
         }
         self.late = late;
-        self.throttles.expire(now);
+        self.throttles.tick(now);
         self.find_crowding_table();
         self.poll_policy();
         self.report_denials();

@@ -23,10 +23,6 @@ use crate::machine::{ConnId, SendBuf};
 pub(super) const REQUESTS_MAX: usize = 16 * 1024;
 /// The limit on their total size.
 pub(super) const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// The limit on those that bypass a throttle for their lookup.
-pub(super) const BYPASSING_MAX: usize = 1024;
-/// A buffer that grew beyond this for a large request is freed.
-const KEEP_BYTES: usize = 16 * 1024;
 
 /// Where a request's reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,8 +140,6 @@ pub(super) struct Request {
     pub(super) attempt: Option<Attempt<At>>,
     /// Only a write with an id has this.
     pub(super) write: Option<RoutedWrite>,
-    /// It counts in [`Requests::bypassing`].
-    is_bypassing: bool,
     pub(super) batch: Option<Box<Batch>>,
     /// The batch that this request is a part of.
     pub(super) part: Option<Box<Part>>,
@@ -186,8 +180,6 @@ pub(super) struct Requests {
     slots: Vec<Request>,
     free: Vec<u32>,
     bytes: usize,
-    /// The retries that have bypassed a throttle, and wait for their lookup.
-    bypassing: usize,
 }
 
 impl Requests {
@@ -226,7 +218,6 @@ impl Requests {
                 search: Search::default(),
                 attempt: None,
                 write: None,
-                is_bypassing: false,
                 batch: None,
                 part: None,
                 deadline,
@@ -287,28 +278,15 @@ impl Requests {
         request.payload = payload;
     }
 
-    /// Lets a retry bypass a throttle for its lookup. Returns false if too many do.
-    pub(super) fn begin_bypass(&mut self, slot: u32) -> bool {
-        self.end_bypass(slot);
-        let has_space = self.bypassing < BYPASSING_MAX;
-        self.at(slot).is_bypassing = has_space;
-        self.bypassing += usize::from(has_space);
-        has_space
-    }
-
-    pub(super) fn end_bypass(&mut self, slot: u32) {
-        self.bypassing -= usize::from(std::mem::take(&mut self.at(slot).is_bypassing));
-    }
-
     /// Frees the request's slot.
     pub(super) fn end(&mut self, slot: u32) {
-        self.end_bypass(slot);
         let request = &mut self.slots[slot as usize];
         debug_assert_ne!(request.stage, Stage::Free);
         request.stage = Stage::Free;
         self.bytes -= request.payload.len();
         request.payload.clear();
-        if request.payload.capacity() > KEEP_BYTES {
+        // A free slot keeps at most its share of the limit.
+        if request.payload.capacity() > REQUEST_BYTES_MAX / REQUESTS_MAX {
             request.payload = SendBuf::new();
         }
         (request.route, request.attempt, request.batch, request.part) = (None, None, None, None);
@@ -319,10 +297,14 @@ impl Requests {
         self.free.push(slot);
     }
 
+    /// The requests in flight, with their slots.
+    fn used(&self) -> impl Iterator<Item = (&Request, u32)> {
+        self.slots.iter().zip(0..).filter(|(request, _)| request.stage != Stage::Free)
+    }
+
     /// The slot and ticket of every request.
     pub(super) fn all(&self) -> Vec<(u32, u32)> {
-        let used = self.slots.iter().zip(0..).filter(|(request, _)| request.stage != Stage::Free);
-        used.map(|(request, slot)| (slot, request.ticket)).collect()
+        self.used().map(|(request, slot)| (slot, request.ticket)).collect()
     }
 
     /// The table of each HTTP call that waits for a shard.
@@ -335,8 +317,7 @@ impl Requests {
 
     /// The requests that were queued on an upstream: slot, ticket and frame number.
     pub(super) fn sent_to(&self, at: At) -> Vec<(u32, u32, u64)> {
-        let all = self.slots.iter().zip(0..);
-        let sent = all.filter_map(|(request, slot)| match request.stage {
+        let sent = self.used().filter_map(|(request, slot)| match request.stage {
             Stage::Sent { at: asked, number } if asked == at => {
                 Some((slot, request.ticket, number))
             }
@@ -347,11 +328,9 @@ impl Requests {
 
     /// Collects the requests whose current stage has timed out.
     pub(super) fn late(&self, now: Nanos, late: &mut Vec<(u32, u32)>) {
-        if self.count() == 0 {
-            return;
+        if self.count() > 0 {
+            let due = self.used().filter(|(request, _)| now >= request.until);
+            late.extend(due.map(|(request, slot)| (slot, request.ticket)));
         }
-        let all = self.slots.iter().zip(0..);
-        let due = all.filter(|(request, _)| request.stage != Stage::Free && now >= request.until);
-        late.extend(due.map(|(request, slot)| (slot, request.ticket)));
     }
 }

@@ -8,6 +8,7 @@ use forebay_core::retry::{Absent, Invocation, LeaderTerm, RoutedWrite, Stamp};
 use forebay_core::routing::Step;
 use forebay_core::time::Nanos;
 
+use super::forward::POLICY;
 use super::refusal::Refusal;
 use super::requests::{Caller, Request};
 use super::routes::Routes;
@@ -23,25 +24,16 @@ const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
 /// rejected one. During this period the router sends ids again, but still considers it likely that the cluster's
 /// upgrade is unfinished, and that the cluster does not support them.
 const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// The pause between the loss of a write's response and the first lookup, which asks the leader whether it has executed
-/// the write.
-const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
-/// The size from which a Put is reduced to its key when it is sent only to ask whether it was already executed. A
-/// smaller Put is sent unchanged.
-const SHORTENED_BYTES_MIN: usize = 256;
 
-/// Returns a smaller payload for a large Put that is sent only as a *lookup*, to ask the leader whether it has already
+/// Returns a smaller payload for a Put that is sent only as a *lookup*, to ask the leader whether it has already
 /// executed the write. The leader does not execute a Put that is sent as a lookup, so the item is reduced to its key.
 /// Returns None if the request must be sent unchanged.
 #[inline]
 pub(super) fn short_lookup(request: &Request, stamp: Stamp, routes: &Routes) -> Option<SendBuf> {
-    if stamp.term != LeaderTerm::NONE
-        || request.caller.kind != Kind::Put
-        || request.payload.len() < SHORTENED_BYTES_MIN
-    {
+    if stamp.term != LeaderTerm::NONE || request.caller.kind != Kind::Put {
         return None;
     }
-    let mut key = Vec::with_capacity(SHORTENED_BYTES_MIN);
+    let mut key = Vec::new();
     routes.table(request.table)?.schema.write_key(request.key.as_key(), &mut key).ok()?;
     Some(batch::payload_of(&PutRequest {
         table: request.table,
@@ -82,27 +74,6 @@ impl Router {
         }
     }
 
-    /// Decides whether the router may send a *lookup*, which asks the leader whether it has already executed a write
-    /// that an SDK has retried. A lookup bypasses the router's throttling, which might reject a first attempt. While
-    /// the table is throttled, the number of lookups is therefore limited.
-    ///
-    /// The limit is on the number of lookups in flight, and not on their rate. If a lookup is rejected, the write's
-    /// outcome is unknown, and the client gets status 500. Behind a load balancer, the retry of a throttled write often
-    /// reaches another router, which does not know that the first attempt was throttled, and so needs a lookup. A limit
-    /// on the rate would reject so many of these lookups that status 500 would be the usual response of a table that
-    /// merely exceeds its capacity.
-    pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
-        let request = self.requests.at(slot);
-        let is_throttled = is_crowded || self.throttles.is_throttling(request.table);
-        if !is_throttled
-            || request.write.is_some_and(|it| it.is_lost())
-            || self.requests.begin_bypass(slot)
-        {
-            return Ok(());
-        }
-        Err(Refusal::constant(ErrorCode::Overloaded, "the router has too many retries in flight"))
-    }
-
     /// Handles a write whose response was lost, so that its outcome is unknown. Returns true if the router will ask the
     /// leader whether it has executed the write. With false, the caller must report the unknown outcome to the client.
     pub(super) fn look_up_lost(&mut self, slot: u32) -> bool {
@@ -111,7 +82,7 @@ impl Router {
         let goes_on = write.on_loss();
         if goes_on {
             self.begin_attempt(slot);
-            self.carry_out(slot, Step::Wait { nanos: LOOKUP_PAUSE_NANOS });
+            self.carry_out(slot, Step::Wait { nanos: POLICY.pause_nanos });
         }
         goes_on
     }
@@ -121,7 +92,6 @@ impl Router {
     /// outcome.
     pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, absent: Absent) {
         self.awaits_upgrade = false;
-        self.requests.end_bypass(slot);
         let (now, request) = (self.now, self.requests.at(slot));
 
         // If the write is an SDK's retry, the router has so far only asked the leader about it, and that request has

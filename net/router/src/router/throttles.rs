@@ -1,17 +1,16 @@
 //! Token buckets for the requests that shards throttle, so that most of the excess never reaches a shard.
 //!
 //! A request that is sent takes a token, and one that a shard accepts earns some. An overloaded shard's refusal says
-//! how many, as its [rate](Overload::rate_percent). Any other throttle means two, as in the adaptive throttling of
-//! Beyer et al., "Site Reliability Engineering", chapter 21. The router answers a request without a token with the
-//! shard's last error. A bucket ends soon after the shard's last throttle, so the shard remains the authority: no
-//! capacity stays unused, and no limit is exceeded.
+//! how many, as its [rate](forebay_core::overload::Overload::rate_percent). Any other throttle means two, as in the
+//! adaptive throttling of Beyer et al., "Site Reliability Engineering", chapter 21. The router answers a request
+//! without a token with the shard's last error. A bucket ends soon after the shard's last throttle, so the shard
+//! remains the authority: no capacity stays unused, and no limit is exceeded.
 //!
 //! Buckets apply only to [sheddable](forebay_core::message::Envelope::is_sheddable) requests, because native clients
 //! obey the shard's retry delays.
 
 use forebay_core::ids::{GroupId, IdMap};
 use forebay_core::message::{ErrorCause, Kind, PageBudget};
-use forebay_core::overload::Overload;
 use forebay_core::time::Nanos;
 
 use super::refusal::Refusal;
@@ -20,9 +19,8 @@ use super::upstreams::At;
 
 /// The tokens of a new bucket, so that a short burst of throttles changes nothing.
 const FIRST_TOKENS: f64 = 100.0;
+/// The most tokens that a bucket saves, so that it soon acts again after a calm period.
 const TOKENS_MAX: f64 = 4_096.0;
-/// The requests that probe a shard that accepts nothing.
-const PROBES_PER_SECOND: f64 = 20.0;
 /// The time from a shard's last throttle to the end of the bucket.
 const BUCKET_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
@@ -33,7 +31,7 @@ enum Key {
     Partition(GroupId, bool),
     /// A table's writes to an overloaded shard.
     Shard(u64, Option<At>),
-    /// All writes of a table; see [`Throttles::refusal_for_table`].
+    /// All writes of a table; see [`Throttles::refuses_most`].
     Table(u64),
 }
 
@@ -60,7 +58,7 @@ impl Keys {
     }
 
     fn all(self) -> impl Iterator<Item = Key> {
-        [Some(self.partition), self.shard, self.table].into_iter().flatten()
+        [self.table, self.shard, Some(self.partition)].into_iter().flatten()
     }
 }
 
@@ -68,17 +66,8 @@ impl Keys {
 struct Bucket {
     tokens: f64,
     tokens_per_accepted: f64,
-    refilled_at: Nanos,
     throttled_at: Nanos,
     refusal: Refusal,
-}
-
-impl Bucket {
-    fn has_token(&mut self, now: Nanos) -> bool {
-        let nanos = now.since(std::mem::replace(&mut self.refilled_at, now));
-        self.tokens += PROBES_PER_SECOND * nanos as f64 / Nanos::PER_SECOND as f64;
-        self.tokens >= 1.0
-    }
 }
 
 /// One thread's buckets.
@@ -93,27 +82,20 @@ impl Throttles {
         self.buckets.is_empty()
     }
 
-    /// Whether a shard has throttled one of the table's writes lately.
-    pub(super) fn is_throttling(&self, table: u64) -> bool {
-        self.buckets.contains_key(&Key::Table(table))
-    }
-
-    /// The error for a write whose key is not known yet, while most of the table's writes are throttled. It takes no
-    /// token. One hot key can empty this bucket, so only a thread with a backlog of its own should ask.
-    pub(super) fn refusal_for_table(&mut self, table: u64, now: Nanos) -> Option<&Refusal> {
-        let bucket = self.buckets.get_mut(&Key::Table(table))?;
-        (!bucket.has_token(now)).then_some(&bucket.refusal)
+    /// Whether most of the table's writes are throttled, so that one whose key is not known yet would be too. One hot
+    /// key can cause that, so only a thread with a backlog of its own should ask.
+    pub(super) fn refuses_most(&self, table: u64) -> bool {
+        self.buckets.get(&Key::Table(table)).is_some_and(|it| it.tokens < 1.0)
     }
 
     /// Takes a request's tokens, or returns its error.
-    pub(super) fn admit(&mut self, keys: Keys, now: Nanos) -> Result<(), Refusal> {
-        // The table's bucket counts every write that was read, and refuses none of them.
-        for key in [keys.table, keys.shard, Some(keys.partition)].into_iter().flatten() {
-            let Some(bucket) = self.buckets.get_mut(&key) else { continue };
-            if bucket.has_token(now) {
-                bucket.tokens -= 1.0;
-            } else if Some(key) != keys.table {
-                return Err(bucket.refusal.clone());
+    pub(super) fn admit(&mut self, keys: Keys) -> Result<(), Refusal> {
+        for key in keys.all() {
+            match self.buckets.get_mut(&key) {
+                Some(bucket) if bucket.tokens >= 1.0 => bucket.tokens -= 1.0,
+                // The table's bucket counts every write that was read, and refuses none of them.
+                Some(bucket) if Some(key) != keys.table => return Err(bucket.refusal.clone()),
+                _ => {}
             }
         }
         Ok(())
@@ -127,34 +109,34 @@ impl Throttles {
         }
     }
 
-    pub(super) fn throttled(&mut self, keys: Keys, refusal: &Refusal, now: Nanos) {
+    pub(super) fn throttled(&mut self, keys: Keys, refusal: &Refusal, throttled_at: Nanos) {
         let shard = keys.shard.filter(|_| refusal.detail.cause == ErrorCause::Shed);
-        let rate = |it: Overload| f64::from(it.rate_percent) / 100.0;
-        let tokens_per_accepted = refusal.detail.overload.map_or(2.0, rate);
-        let own = (shard.unwrap_or(keys.partition), tokens_per_accepted);
-        let table = keys.table.map(|key| (key, tokens_per_accepted.max(2.0)));
-        for (key, tokens_per_accepted) in table.into_iter().chain([own]) {
-            let known = self.buckets.get(&key).map(|it| (it.tokens, it.refilled_at));
-            let ((tokens, refilled_at), refusal) =
-                (known.unwrap_or((FIRST_TOKENS, now)), refusal.clone());
-            let bucket =
-                Bucket { tokens, tokens_per_accepted, refilled_at, throttled_at: now, refusal };
-            self.buckets.insert(key, bucket);
+        let rate = refusal.detail.overload.map_or(2.0, |it| f64::from(it.rate_percent) / 100.0);
+        let table = keys.table.map(|key| (key, rate.max(2.0)));
+        for (key, tokens_per_accepted) in
+            table.into_iter().chain([(shard.unwrap_or(keys.partition), rate)])
+        {
+            let tokens = self.buckets.get(&key).map_or(FIRST_TOKENS, |it| it.tokens);
+            let refusal = refusal.clone();
+            self.buckets.insert(key, Bucket { tokens, tokens_per_accepted, throttled_at, refusal });
         }
     }
 
-    /// Removes the buckets whose shards have stopped throttling.
-    pub(super) fn expire(&mut self, now: Nanos) {
+    /// The router's periodic check. Removes the buckets whose shards have stopped throttling. The others get a token,
+    /// with which a request probes a shard that accepts nothing.
+    pub(super) fn tick(&mut self, now: Nanos) {
         self.buckets.retain(|_, it| now.since(it.throttled_at) < BUCKET_NANOS);
+        self.buckets.values_mut().for_each(|it| it.tokens = TOKENS_MAX.min(it.tokens + 1.0));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use forebay_core::message::ErrorCode;
-    use forebay_core::overload::Bottleneck;
+    use forebay_core::overload::{Bottleneck, Overload};
 
     use super::*;
+    use crate::router::LOOK_NANOS;
 
     const TABLE: u64 = 7;
 
@@ -176,8 +158,10 @@ mod tests {
         let (keys, mut sent, mut accepted) = (write_to(1, 1), 0, 0);
         for step in 0..10_000 {
             let now = Nanos(second * Nanos::PER_SECOND + step * 100_000);
-            throttles.expire(now);
-            if throttles.admit(keys, now).is_err() {
+            if now.0.is_multiple_of(LOOK_NANOS) {
+                throttles.tick(now);
+            }
+            if throttles.admit(keys).is_err() {
                 continue;
             }
             sent += 1;
@@ -213,6 +197,18 @@ mod tests {
     }
 
     #[test]
+    fn a_bucket_begins_with_a_burst_gets_a_probe_at_each_check_and_saves_only_so_much() {
+        let (mut throttles, keys) = (Throttles::default(), write_to(1, 1));
+        let drain = |it: &mut Throttles| (0..9_999).take_while(|_| it.admit(keys).is_ok()).count();
+        throttles.throttled(keys, &shed(None), Nanos(0));
+        assert_eq!(drain(&mut throttles), 100);
+        throttles.tick(Nanos(LOOK_NANOS));
+        assert_eq!(drain(&mut throttles), 1);
+        (0..10_000).for_each(|_| throttles.accepted(keys));
+        assert_eq!(drain(&mut throttles), 4_096);
+    }
+
+    #[test]
     fn an_overload_holds_the_tables_writes_to_one_shard_and_a_capacity_those_to_one_partition() {
         let now = Nanos(Nanos::PER_SECOND);
         let capacity = Refusal::constant(ErrorCode::Overloaded, "");
@@ -221,11 +217,11 @@ mod tests {
         {
             let mut throttles = Throttles::default();
             throttles.throttled(write_to(1, 1), &refusal, now);
-            assert_eq!(throttles.refusal_for_table(TABLE, now), None);
-            while throttles.admit(write_to(1, 1), now).is_ok() {}
-            assert_eq!(throttles.refusal_for_table(TABLE, now), Some(&refusal));
+            assert!(!throttles.refuses_most(TABLE));
+            while throttles.admit(write_to(1, 1)).is_ok() {}
+            assert!(throttles.refuses_most(TABLE));
             let writes = [write_to(1, 1), write_to(2, 1), write_to(3, 2)];
-            assert_eq!(writes.map(|it| throttles.admit(it, now).is_ok()), expected);
+            assert_eq!(writes.map(|it| throttles.admit(it).is_ok()), expected);
         }
     }
 }

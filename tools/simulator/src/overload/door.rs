@@ -44,7 +44,7 @@ fn a_client_with_slow_handshakes_loses_no_connection_after_a_stall() {
     assert!(report.recovery_seconds.is_some_and(|it| it <= 10));
 }
 
-/// Handshakes wait while the router has a backlog of new connections.
+/// The newest handshake goes first.
 #[test]
 fn thousands_of_new_connections_are_served_and_do_not_delay_established_clients() {
     let slowdowns = Slowdowns { routers: 10, ..READS.slowdowns };
@@ -63,7 +63,7 @@ fn thousands_of_new_connections_are_served_and_do_not_delay_established_clients(
     assert!(report.recovery_seconds.is_some_and(|it| it <= 2));
 }
 
-/// Handshakes wait for the router, the newest goes first, and a queue sheds but serves its newest requests.
+/// Handshakes wait while the router has a backlog of new connections. Tables and strangers have their shares.
 #[test]
 fn a_router_without_enough_cpu_time_keeps_serving_clients_that_time_out() {
     let slowdowns = Slowdowns { routers: 30, ..READS.slowdowns };
@@ -75,7 +75,18 @@ fn a_router_without_enough_cpu_time_keeps_serving_clients_that_time_out() {
     assert!(after.neighbour_gets.p99_micros() < 1_000_000);
 }
 
-/// Thousands of connections retry their throttled writes without a limit.
+/// A queue sheds, and serves its newest requests meanwhile. Otherwise every response would come just after its timeout.
+#[test]
+fn a_busy_router_recovers_from_a_stall_in_which_all_plain_http_clients_time_out() {
+    let slowdowns = Slowdowns { routers: 30, ..READS.slowdowns };
+    let site = Site { is_https: false, ..READS.site };
+    let mut run = start(Scenario { site, slowdowns, peak: Some(880), ..READS }, IMPATIENT);
+    run.settle(80, 1);
+    assert!(run.phase(80, 4, Disturbance::Stall(2)).goodput > 0.6);
+}
+
+/// Thousands of connections retry their throttled writes without a limit. The router has token buckets, and remembers
+/// the calls that it has throttled.
 #[test]
 fn a_router_with_a_backlog_keeps_its_overloaded_shards_supplied() {
     let slowdowns = Slowdowns { shards: [50; 3], routers: 5, ..READS.slowdowns };

@@ -130,7 +130,7 @@ impl Router {
             Verdict::Refuse => {
                 self.context.metrics.dynamodb_calls_shed.add(1);
                 let words = "The router is overloaded; send fewer requests, or add routers";
-                self.repeat_throttle(conn, request).or_else(|| Some(Response::unavailable(words)))
+                Some(Response::unavailable(words))
             }
         }
     }
@@ -143,8 +143,9 @@ impl Router {
             .filter(|it| it.begun.is_some_and(|it| it.writes_one_item()) && !is_large)?;
         let LastThrottle { table, ref table_name, ref response } =
             *connection.last_throttle.as_ref()?;
-        self.throttles.refusal_for_table(table, self.now)?;
-        let response = (request.table_name()? == *table_name).then(|| response.clone())?;
+        let is_throttled =
+            self.throttles.refuses_most(table) && request.table_name()? == *table_name;
+        let response = is_throttled.then(|| response.clone())?;
         let key_id = self.http.access.as_ref().and_then(|_| request.key_id()).unwrap_or_default();
         // The key is not verified yet, so its setting may turn any id on.
         if let Some(invocation) = request.invocation(&key_id, RetryIds::On) {

@@ -190,15 +190,14 @@ impl Door {
         queue.waiting.push_back((now, conn));
     }
 
-    /// Notes that the connection's client has given up a request. A first request waits among the strangers, so their
-    /// queue sheds in any case.
+    /// Notes that the connection's client has given up a request.
     pub(super) fn hung_up(&mut self, conn: ConnId, now: Nanos) {
-        let Some(table) = self.visitor(conn).map(|it| it.table) else { return };
-        let own = table.and_then(|it| self.tables.get_mut(&it));
-        for queue in own.into_iter().chain([&mut self.strangers_queue]) {
-            if !queue.waiting.is_empty() {
-                queue.sheds_until = now + SHED_NANOS;
-            }
+        let queue = self.visitor(conn).map(|it| it.table).and_then(|table| match table {
+            Some(table) => self.tables.get_mut(&table),
+            None => Some(&mut self.strangers_queue),
+        });
+        if let Some(queue) = queue.filter(|it| !it.waiting.is_empty()) {
+            queue.sheds_until = now + SHED_NANOS;
         }
     }
 
@@ -294,6 +293,7 @@ mod tests {
                         decisions.push(format!("{}{mark}", pass.conn.slot));
                     }
                 }
+                ["jammed"] => decisions.push(door.is_jammed().to_string()),
                 ["dismiss", "beyond", count] => {
                     while let Some((conn, shortage)) =
                         door.next_dismissal(number(count) as usize, now)
@@ -340,6 +340,23 @@ mod tests {
              2500  hang up 4
              2500  poll 1 => 5!
              3500  poll 99 => 6 7",
+        );
+    }
+
+    #[test]
+    fn strangers_shed_after_a_strangers_hangup_and_jam_the_door_only_with_a_backlog() {
+        check(
+            "0     open 1-70
+             0     sign 1 for table 1
+             0     request 2-64
+             0     jammed => false
+             0     request 65-66
+             0     jammed => true
+             300   hang up 1
+             300   poll 1 => 2
+             300   hang up 3
+             300   poll 2 => 4! 5!
+             300   jammed => false",
         );
     }
 

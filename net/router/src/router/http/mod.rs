@@ -388,9 +388,6 @@ impl Router {
             }
             Method::Get => Err(Response::unavailable("No MemDS server is ready yet")),
             Method::Post if let Some(refusal) = self.refuse_unread(conn, &request, verdict) => {
-                // A request that is rejected unparsed does not count towards this turn's budget of bytes. Rejections
-                // could otherwise use up every turn, and no request would be served.
-                self.http.turn_bytes -= body_bytes;
                 Err(refusal)
             }
             Method::Post if !self.http.has_room(body_bytes) => Err(out_of_memory()),

@@ -1,5 +1,7 @@
 //! What clients see of an overloaded shard.
 
+use forebay_core::message::ErrorCode;
+
 use super::http::{post, put};
 use super::retry::named;
 use super::world::{MILLI, Overload, World};
@@ -34,22 +36,39 @@ fn a_native_write_waits_in_the_router_while_the_shards_queue_is_full() {
 }
 
 #[test]
-fn a_table_whose_calls_hold_most_connections_gets_no_more_of_them() {
+fn a_native_client_gets_the_error_if_the_shards_queue_stays_full() {
     let mut world = World::new(1, 3, 1, None);
-    let first = world.connect_http();
-    world.send_http(first, put("users", 0));
+    world.overload = Some(Overload::IsFull);
+    world.put(1, "native");
+    world.run_for(3_100 * MILLI);
+    assert_eq!(world.replies[&1].code(), Some(ErrorCode::Overloaded));
+}
+
+#[test]
+fn a_table_whose_calls_hold_most_connections_leaves_the_rest_to_other_clients() {
+    let mut world = World::new(1, 3, 1, None);
+    let mut conn = world.connect_http();
+    world.send_http(conn, put("users", 0));
     world.run_for(50 * MILLI);
-    world.router.limit.connections_max = Some(100);
+    assert_eq!(world.take_statuses(conn), [200]);
+    world.router.limit_connections(100);
     world.mute.insert(world.partitions[0].leader);
-    let mut call = |id| {
-        let conn = world.connect_http();
+    // The client opens another connection whenever all of its connections wait.
+    let statuses = Vec::from_iter((1..=110).map(|id| {
         world.send_http(conn, put("users", id));
-        world.run_for(4 * MILLI);
-        world.take_statuses(conn)
-    };
-    let statuses = Vec::from_iter((1..=80).map(&mut call));
+        world.run_for(3 * MILLI);
+        let statuses = world.take_statuses(conn);
+        if statuses.is_empty() {
+            conn = world.connect_http();
+        }
+        statuses
+    }));
+    let newcomer = world.connect_http();
+    world.send_http(newcomer, post("DescribeLimits", "{}"));
+    world.run_for(MILLI);
+    assert_eq!(world.take_statuses(newcomer), [200]);
     assert!(statuses[..75].iter().all(Vec::is_empty), "{statuses:?}");
-    assert_eq!(statuses[75..], [[400]; 5]);
+    assert_eq!(statuses[75..], [[400]; 35]);
 }
 
 #[test]
@@ -60,6 +79,8 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
     // Only a request that is read can be found invalid, and only the others count as throttled.
     let invalid = |operation, table| post(operation, &format!(r#"{{"TableName":"{table}"}}"#));
     let refused_unread = |world: &mut World, conns: &[ConnId], request: &dyn Fn(u64) -> Vec<u8>| {
+        // The periodic check gives the table a token, which no invalid request would take. So it has to come first.
+        world.run_for(world.router.look_at.since(world.now));
         for _ in 0..2 {
             world.send_http_at_once(&Vec::from_iter(
                 writers.iter().map(|it| (*it, put("users", 1))),
@@ -96,6 +117,11 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
         let attempt = |id| named(invalid("PutItem", "users"), id, number);
         assert_eq!(refused_unread(&mut world, &writers, &attempt), refused, "attempt {number}");
     }
+    world.overload = None;
+    world.run_for(600 * MILLI);
+    world.send_http_at_once(&Vec::from_iter(writers.iter().map(|it| (*it, put("users", 2)))));
+    world.run_for(50 * MILLI);
+    assert_eq!(world.written[&2], 200, "a connection's last throttle ends with the table's");
 }
 
 #[test]

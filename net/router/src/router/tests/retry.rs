@@ -2,7 +2,6 @@
 
 use super::http::{post, put};
 use super::world::{MILLI, Overload, World};
-use crate::router::requests::BYPASSING_MAX;
 
 /// The request as an attempt of an SDK's call.
 pub(super) fn named(request: Vec<u8>, id: u64, number: u8) -> Vec<u8> {
@@ -76,22 +75,6 @@ fn a_retried_batch_is_looked_up_by_its_keys_even_if_all_of_it_was_throttled() {
     assert_eq!(call(&mut world, batch(1, 2), 20), (vec![200], 2));
     assert!(world.guard.lookups.iter().all(|bytes| *bytes < 200), "{:?}", world.guard.lookups);
     assert_eq!(Vec::from_iter(world.items.values().map(|it| it.len() / 1_000)), [1]);
-}
-
-#[test]
-fn lookups_beyond_the_bound_of_a_throttled_partition_have_an_unknown_outcome() {
-    let mut world = overloaded(Overload::Sheds);
-    let conns = Vec::from_iter((0..BYPASSING_MAX + 3).map(|_| world.connect_http()));
-    let retry = |world: &mut World, number| {
-        let attempts = conns.iter().zip(0..).map(|(conn, id)| (*conn, attempt(id, number)));
-        world.send_http_at_once(&Vec::from_iter(attempts));
-        world.run_for(100 * MILLI);
-        Vec::from_iter(conns.iter().flat_map(|conn| world.take_statuses(*conn)))
-    };
-    // Lookups that have ended do not count.
-    assert_eq!(retry(&mut world, 2).len(), conns.len());
-    world.mute.insert(world.partitions[0].leader);
-    assert_eq!(retry(&mut world, 4), [500; 3]);
 }
 
 #[test]

@@ -100,3 +100,18 @@ fn silent_connections_at_the_limit_make_room_and_an_idle_established_one_stays()
     assert_eq!([established, newcomer].map(|it| world.take_statuses(it)), [&[200; 2][..], &[200]]);
     assert!(!world.is_open(silent[0]) && world.is_open(silent[25]));
 }
+
+#[test]
+fn a_router_that_established_clients_almost_fill_waits_for_a_slow_newcomer() {
+    let mut world = World::new(9, 3, 1, None);
+    world.router.limit_connections(40);
+    for id in 0..30 {
+        let conn = world.connect_http();
+        world.send_http(conn, put("users", id));
+    }
+    let newcomer = world.connect_http();
+    world.run_for(3_000 * MILLI);
+    world.send_http(newcomer, put("users", 30));
+    world.run_for(200 * MILLI);
+    assert_eq!(world.take_statuses(newcomer), [200]);
+}
