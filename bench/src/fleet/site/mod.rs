@@ -171,7 +171,9 @@ impl Site {
         }
         site.publish_addresses()?;
         site.boot(&Vec::from_iter(0..nodes))?;
-        site.run(&first, &format!("admin init {}", site.names().join(" ")))?;
+        // On a busy machine, the command can time out. A repetition continues where it stopped.
+        let init = || site.run(&first, &format!("admin init {}", site.names().join(" ")));
+        init().or_else(|_| init()).or_else(|_| init())?;
         Ok(site)
     }
 
