@@ -412,5 +412,6 @@ pub(super) async fn reject(
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    let _ = timeout(Duration::from_nanos(PATIENCE_NANOS), linger).await;
+    // Within the lobby's patience, so that an eviction does not count this connection again.
+    let _ = timeout(Duration::from_nanos(PATIENCE_NANOS / 2), linger).await;
 }

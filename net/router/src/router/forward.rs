@@ -418,7 +418,6 @@ impl Router {
         }
         let leader = leader.and_then(|leader| self.upstreams.shard(leader));
         let event = Event::Refused(routing::Refusal { code, retry_after_nanos, leader });
-        let pause_nanos = retry_after_nanos.unwrap_or(0).max(NO_LEADER_NANOS);
         let (now, random) = (self.now, self.random());
         let step =
             self.decide(slot, |attempt, known| attempt.failed(at, event, now, random, known));
@@ -449,9 +448,9 @@ impl Router {
                 }
                 self.pass_error(slot, code, reply);
             }
-            ErrorCode::Overloaded if self.holds(slot, envelope.cause(), pause_nanos) => {
+            ErrorCode::Overloaded if self.holds(slot, envelope.cause()) => {
                 self.begin_attempt(slot);
-                self.carry_out(slot, Step::Wait { nanos: pause_nanos });
+                self.carry_out(slot, Step::Wait { nanos: super::LOOK_NANOS });
             }
             // The replica's data is too stale for this eventually consistent read. The replica may be the group's only
             // one, and about to become its leader again. So retry after a pause instead of failing.
@@ -478,16 +477,15 @@ impl Router {
         }
     }
 
-    /// Whether the router hides a shard's `Overloaded` error from the client, and retries after `pause_nanos` itself.
-    fn holds(&mut self, slot: u32, cause: ErrorCause, pause_nanos: u64) -> bool {
+    /// Whether the router hides a shard's `Overloaded` error from the client, and retries the request itself.
+    fn holds(&mut self, slot: u32, cause: ErrorCause) -> bool {
         let caller = self.requests.at(slot).caller;
         // Loading the tables is the last part of the system group's election, and the router hides elections.
         let is_election = cause == ErrorCause::TablesLoading;
         // An overloaded shard slows down a directly connected client by pausing its connection. It cannot pause a
         // router's connection, which many clients share, so it rejects the write, and the router slows the client down.
         let is_native_write = cause == ErrorCause::Shed && caller.origin == Origin::Native;
-        (is_election || is_native_write)
-            && self.now.since(caller.asked_at).saturating_add(pause_nanos) < HELD_NANOS_MAX
+        (is_election || is_native_write) && self.now.since(caller.asked_at) < HELD_NANOS_MAX
     }
 
     /// Sends a batch request once the routes of all its keys are known, and does nothing before then. If the keys

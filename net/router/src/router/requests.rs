@@ -193,6 +193,11 @@ impl Requests {
         self.count() < REQUESTS_MAX && self.bytes + bytes <= REQUEST_BYTES_MAX
     }
 
+    /// Whether half of either limit is in use.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.count() >= REQUESTS_MAX / 2 || self.bytes >= REQUEST_BYTES_MAX / 2
+    }
+
     /// Allocates a slot for a request. None if a limit is reached.
     pub(super) fn begin(&mut self, caller: Caller, payload: &[u8], deadline: Nanos) -> Option<u32> {
         if !self.has_space(payload.len()) {

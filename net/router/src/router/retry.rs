@@ -65,7 +65,8 @@ impl Router {
         if invocation.is_some_and(|it| self.http.note_write(caller.conn, it)) {
             write.skip_lookup();
         }
-        if write.is_in_doubt() && !self.requests.has_space(payload.len()) {
+        // Lookups bypass the throttles, so they must leave space for other tables' requests.
+        if write.is_in_doubt() && self.requests.is_half_full() {
             return self.deliver_refusal(&caller, &self.undecided());
         }
         if let Some(slot) = self.begin(caller, payload) {

@@ -48,7 +48,8 @@ impl Release {
             if self.encoding == Encoding::Released { OVERLOAD_THROTTLE } else { "reworded" };
         let error = ErrorReply {
             code: ErrorCode::Overloaded as u16,
-            retry_after_micros: 1_000,
+            // As with `write_queue_milliseconds = 30000`.
+            retry_after_micros: 7_500_000,
             message,
             item: None,
         };

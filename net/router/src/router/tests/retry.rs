@@ -2,6 +2,7 @@
 
 use super::http::{post, put};
 use super::world::{MILLI, Overload, World};
+use crate::router::requests::REQUESTS_MAX;
 
 /// The request as an attempt of an SDK's call.
 pub(super) fn named(request: Vec<u8>, id: u64, number: u8) -> Vec<u8> {
@@ -75,6 +76,21 @@ fn a_retried_batch_is_looked_up_by_its_keys_even_if_all_of_it_was_throttled() {
     assert_eq!(call(&mut world, batch(1, 2), 20), (vec![200], 2));
     assert!(world.guard.lookups.iter().all(|bytes| *bytes < 200), "{:?}", world.guard.lookups);
     assert_eq!(Vec::from_iter(world.items.values().map(|it| it.len() / 1_000)), [1]);
+}
+
+#[test]
+fn lookups_that_wait_for_a_silent_leader_leave_space_for_first_attempts() {
+    let mut world = overloaded(Overload::Sheds);
+    world.mute.insert(world.partitions[0].leader);
+    let put = |key| format!(r#"{{"PutRequest":{{"Item":{{"k":{{"S":"{key}"}}}}}}}}"#);
+    let puts = Vec::from_iter((0..25).map(put)).join(",");
+    let batch = post("BatchWriteItem", &format!(r#"{{"RequestItems":{{"users":[{puts}]}}}}"#));
+    let retry = |id| (world.connect_http(), named(batch.clone(), id as u64, 2));
+    let retries = Vec::from_iter((0..REQUESTS_MAX / 25 + 1).map(retry));
+    world.send_http_at_once(&retries);
+    world.run_for(100 * MILLI);
+    assert_eq!(world.router.requests.count(), REQUESTS_MAX / 2);
+    assert_eq!(world.take_statuses(retries[retries.len() - 1].0), [500]);
 }
 
 #[test]
