@@ -2,6 +2,7 @@
 
 use std::mem::take;
 
+use forebay_core::testing::or_soak;
 use forebay_net::metrics::{ShardMetrics, Stage};
 use forebay_net::shard::METRIC_NAMES;
 
@@ -143,6 +144,10 @@ fn latency_stays_flat_through_a_backfill_and_overload() {
     let (mut bench, mut findings) = (Bench::start(seed, Site::FREE), Findings::default());
     bench.populate();
     bench.backfill(&mut findings);
+    // The gate has the same figures from `limits`, whose slower machines need far fewer requests.
+    if or_soak(true, false) {
+        return assert_eq!(findings.0, [""; 0]);
+    }
     let peak = bench.peak(&mut findings);
 
     // The closed loop was an overload too: writes are paced until the slowest follower has caught up.
