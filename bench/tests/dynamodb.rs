@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use forebay_launcher::require_io_uring;
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use ring::digest::{SHA256, digest};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use crate::support::{
     Hits, OwnedChild, ReadyLine, bench, conditions_and_queries, conditions_and_queries_succeeded,
@@ -117,9 +116,8 @@ fn serve(endpoint: &Endpoint, stream: impl Read + Write) {
 }
 
 fn hmac(key: &[u8], text: &str) -> Vec<u8> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).unwrap();
-    mac.update(text.as_bytes());
-    mac.finalize().into_bytes().to_vec()
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key);
+    ring::hmac::sign(&key, text.as_bytes()).as_ref().to_vec()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -139,13 +137,13 @@ fn is_signed(headers: &BTreeMap<String, String>, body: &[u8]) -> bool {
     let canonical_headers: String =
         names.split(';').map(|name| format!("{name}:{}\n", headers[name])).collect();
     let canonical =
-        format!("POST\n/\n\n{canonical_headers}\n{names}\n{}", hex(&Sha256::digest(body)));
+        format!("POST\n/\n\n{canonical_headers}\n{names}\n{}", hex(digest(&SHA256, body).as_ref()));
     let date = &headers["x-amz-date"];
     let day = &date[..8];
     let scope = format!("{day}/{REGION}/dynamodb/aws4_request");
     let to_sign = format!(
         "AWS4-HMAC-SHA256\n{date}\n{scope}\n{}",
-        hex(&Sha256::digest(canonical.as_bytes()))
+        hex(digest(&SHA256, canonical.as_bytes()).as_ref())
     );
     let mut key = format!("AWS4{SECRET}").into_bytes();
     for part in [day, REGION, "dynamodb", "aws4_request"] {

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use memchr::memmem;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::http::{Request, Response};
 
@@ -26,9 +26,8 @@ impl Namespace {
     /// Stored names depend on this hash.
     pub(crate) fn of(request: &Request) -> Namespace {
         let key_id = request.key_id().unwrap_or_default();
-        let hash =
-            Sha256::digest(format!("{key_id}/{}", request.region.as_deref().unwrap_or_default()));
-        Namespace(hash.first_chunk().copied())
+        let name = format!("{key_id}/{}", request.region.as_deref().unwrap_or_default());
+        Namespace(digest(&SHA256, name.as_bytes()).as_ref().first_chunk().copied())
     }
 
     /// The name in the cluster.

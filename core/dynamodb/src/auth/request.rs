@@ -1,12 +1,11 @@
 //! Signs requests, for the canary, `forebay copy` and the load generator.
 
 use forebay_core::calendar;
-use hmac::{Hmac, Mac as _};
 use percent_encoding::percent_encode;
-use sha2::Sha256;
+use ring::hmac;
 
 use super::Secret;
-use super::signature::{ALGORITHM, RESERVED_IN_PATHS, hex, hex_sha256};
+use super::signature::{ALGORITHM, RESERVED_IN_PATHS, hex, hex_sha256, string_to_sign};
 use super::verifier::derive;
 
 /// A key, and the endpoint for which it signs.
@@ -34,7 +33,7 @@ pub struct SigningCache {
     timestamp: String,
     scope: String,
     /// The key that is derived for `scope`, which changes once a day.
-    key: Option<Hmac<Sha256>>,
+    key: Option<hmac::Key>,
 }
 
 impl std::fmt::Debug for SigningCache {
@@ -70,15 +69,12 @@ impl SigningCache {
         text.push('\n');
         text.extend(names.clone().chain(["\n"]));
         text.extend(hex_sha256(body).map(char::from));
-        let mut mac = self.key.clone().expect("the cache was updated");
-        for part in [ALGORITHM, "\n", &self.timestamp, "\n", &self.scope, "\n"] {
-            mac.update(part.as_bytes());
-        }
-        mac.update(&hex_sha256(text.as_bytes()));
+        let signed = string_to_sign(&self.timestamp, &self.scope, &hex_sha256(text.as_bytes()));
+        let mac = hmac::sign(self.key.as_ref().expect("the cache was updated"), &signed);
         text.clear();
         text.extend([ALGORITHM, " Credential=", key_id, "/", &self.scope, ", SignedHeaders="]);
         text.extend(names.chain([", Signature="]));
-        text.extend(hex(mac.finalize().into_bytes().into()).map(char::from));
+        text.extend(hex(mac.as_ref()).map(char::from));
         text
     }
 }

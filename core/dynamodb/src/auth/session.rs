@@ -13,9 +13,8 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use forebay_core::keyring::to_hex;
 use forebay_policy::ACCOUNT;
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 
 use super::{Role, Secret, SessionKeys};
 
@@ -87,17 +86,17 @@ impl Claims {
     }
 }
 
-fn mac(key: &Secret, purpose: &str, claims: &[u8]) -> Hmac<Sha256> {
-    let mac = Hmac::<Sha256>::new_from_slice(key.expose().as_bytes()).expect("any length is a key");
-    mac.chain_update(purpose).chain_update(claims)
+fn mac_key(key: &Secret) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, key.expose().as_bytes())
 }
 
 fn credentials(key: &Secret, claims: &[u8]) -> Sealed {
-    let [id, secret, seal] =
-        ["id", "secret", "token"].map(|it| mac(key, it, claims).finalize().into_bytes());
+    let key = mac_key(key);
+    let derive = |purpose: &str| hmac::sign(&key, &[purpose.as_bytes(), claims].concat());
+    let [id, secret, seal] = ["id", "secret", "token"].map(derive);
     Sealed {
-        id: format!("FBSK{}", to_hex(&id[..8]).to_uppercase()),
-        secret: to_hex(&secret[..20]).as_str().into(),
+        id: format!("FBSK{}", to_hex(&id.as_ref()[..8]).to_uppercase()),
+        secret: to_hex(&secret.as_ref()[..20]).as_str().into(),
         token: format!(
             "{}.{}",
             BASE64_URL_SAFE_NO_PAD.encode(claims),
@@ -119,9 +118,10 @@ impl SessionKeys {
         let (json, seal) = token.split_once('.')?;
         let (json, seal) =
             (BASE64_URL_SAFE_NO_PAD.decode(json).ok()?, BASE64_URL_SAFE_NO_PAD.decode(seal).ok()?);
-        // `verify_slice` compares in constant time.
-        let key =
-            self.secrets.iter().find(|key| mac(key, "token", &json).verify_slice(&seal).is_ok())?;
+        let sealed = [b"token", &json[..]].concat();
+        // `verify` compares in constant time.
+        let has_sealed = |key: &&Secret| hmac::verify(&mac_key(key), &sealed, &seal).is_ok();
+        let key = self.secrets.iter().find(has_sealed)?;
         let claims =
             serde_json::from_slice::<Claims>(&json).ok().filter(|it| it.cluster == self.cluster)?;
         Some((claims, credentials(key, &json)))

@@ -3,7 +3,7 @@
 
 use forebay_core::calendar::days_from_civil;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::error::{Error, Exception, Result};
 use crate::http::{HEADERS_MAX, Head, split, split_at};
@@ -201,10 +201,17 @@ fn unix_seconds(timestamp: &str) -> Option<u64> {
 }
 
 pub(super) fn hex_sha256(bytes: &[u8]) -> [u8; 64] {
-    hex(Sha256::digest(bytes).into())
+    hex(digest(&SHA256, bytes).as_ref())
 }
 
-pub(super) fn hex(bytes: [u8; 32]) -> [u8; 64] {
+/// The text whose HMAC is the signature.
+pub(super) fn string_to_sign(timestamp: &str, scope: &str, request_hash: &[u8; 64]) -> Vec<u8> {
+    let lines = [ALGORITHM.as_bytes(), timestamp.as_bytes(), scope.as_bytes(), request_hash];
+    lines.join(&b'\n')
+}
+
+pub(super) fn hex(digest: &[u8]) -> [u8; 64] {
+    let bytes: [u8; 32] = digest.try_into().expect("SHA-256 has 32 bytes");
     let mut digits = [0; 64];
     for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
         *pair = [byte >> 4, byte & 15].map(|it| it + if it < 10 { b'0' } else { b'a' - 10 });

@@ -5,12 +5,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use forebay_core::calendar;
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::Sha256;
+use ring::hmac;
 
 use super::decision::{Caller, Origin, Principal};
 use super::keys::is_key_id;
-use super::signature::{ALGORITHM, SKEW_SECONDS_MAX, Signature};
+use super::signature::{SKEW_SECONDS_MAX, Signature, string_to_sign};
 use super::{AccessKey, Change, Directory, Grants, Secret};
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response, split};
@@ -35,7 +34,7 @@ pub(super) struct Credential {
     pub(super) principal: Arc<Principal>,
     /// The SigV4 credential scope of this access key's last valid request, and the signing key for that scope. The
     /// signing key is cached because deriving it takes four HMACs.
-    derived: Option<(String, Hmac<Sha256>)>,
+    derived: Option<(String, hmac::Key)>,
 }
 
 impl std::fmt::Debug for Verifier {
@@ -178,26 +177,28 @@ impl Credential {
         now_unix_seconds: u64,
     ) -> Result<()> {
         check_time(signature, now_unix_seconds)?;
-        let cached = self.derived.as_ref().filter(|(scope, _)| scope == signature.scope);
-        let signing_key = match cached {
-            Some((_, signing_key)) => signing_key.clone(),
-            None => derive(&self.secret, signature.scope),
+        let hash = signature.request_hash(&request.head, request.payload());
+        let signed = string_to_sign(signature.timestamp, signature.scope, &hash);
+        // `verify` compares in constant time.
+        let has_signed = |key: &hmac::Key| {
+            signature.mac.is_some_and(|it| hmac::verify(key, &signed, &it).is_ok())
         };
-        let mut mac = signing_key.clone();
-        for line in [ALGORITHM, signature.timestamp, signature.scope] {
-            mac.update(line.as_bytes());
-            mac.update(b"\n");
-        }
-        mac.update(&signature.request_hash(&request.head, request.payload()));
-        // `verify_slice` compares in constant time.
-        if signature.mac.is_none_or(|claimed| mac.verify_slice(&claimed).is_err()) {
+        let is_valid = match &self.derived {
+            Some((scope, key)) if scope == signature.scope => has_signed(key),
+            _ => {
+                let key = derive(&self.secret, signature.scope);
+                let is_valid = has_signed(&key);
+                if is_valid {
+                    self.derived = Some((signature.scope.to_owned(), key));
+                }
+                is_valid
+            }
+        };
+        if !is_valid {
             return Err(invalid(
                 "The request signature we calculated does not match the signature you provided. Check your AWS \
                  Secret Access Key and signing method. Consult the service documentation for details.",
             ));
-        }
-        if cached.is_none() {
-            self.derived = Some((signature.scope.to_owned(), signing_key));
         }
         Ok(())
     }
@@ -251,8 +252,8 @@ fn check_time(signature: &Signature<'_>, now_unix_seconds: u64) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn derive(secret: &Secret, scope: &str) -> Hmac<Sha256> {
-    let keyed = |key: &[u8]| Hmac::<Sha256>::new_from_slice(key).expect("any length is a key");
+pub(super) fn derive(secret: &Secret, scope: &str) -> hmac::Key {
+    let keyed = |key: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, key);
     let first = keyed(format!("AWS4{}", secret.expose()).as_bytes());
-    scope.split('/').fold(first, |mac, part| keyed(&mac.chain_update(part).finalize().into_bytes()))
+    scope.split('/').fold(first, |key, part| keyed(hmac::sign(&key, part.as_bytes()).as_ref()))
 }

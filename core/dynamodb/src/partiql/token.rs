@@ -11,7 +11,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use forebay_core::item::ItemRef;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 
 use crate::error::{Error, Result};
 
@@ -22,12 +22,12 @@ pub(crate) struct Fingerprint([u8; 8]);
 impl Fingerprint {
     /// `parameters` are in the item encoding.
     pub(crate) fn new(text: &str, parameters: &[Vec<u8>]) -> Fingerprint {
-        let mut hash = Sha256::new();
+        let mut hash = Context::new(&SHA256);
         for part in parameters.iter().map(Vec::as_slice).chain([text.as_bytes()]) {
-            hash.update((part.len() as u64).to_le_bytes());
+            hash.update(&(part.len() as u64).to_le_bytes());
             hash.update(part);
         }
-        Fingerprint(*hash.finalize().first_chunk().expect("a digest has 32 bytes"))
+        Fingerprint(*hash.finish().as_ref().first_chunk().expect("a digest has 32 bytes"))
     }
 }
 
