@@ -61,7 +61,6 @@ use merge::{MergeProgress, Merger};
 use pacing::Pacing;
 use reservation::Reservation;
 use schedule::Schedule;
-use throttle::CheckpointThrottle;
 
 pub(super) use reservation::{RESERVE_BLOCKS, compound_blocks, first_blocks};
 pub use shares::{Shares, Tenant};
@@ -117,7 +116,8 @@ pub struct Checkpointer {
     pub(super) pacing: Pacing,
     /// Each table's use of the merge rate.
     pub shares: Shares,
-    throttle: CheckpointThrottle,
+    /// When a throttled checkpoint takes its next step.
+    paused_until: Nanos,
     pub(super) reservation: Reservation,
 }
 
@@ -139,7 +139,7 @@ impl Checkpointer {
             committer: Committer::new(node_id, config.log, superblock),
             pacing: Pacing::new(config),
             shares: Shares::new(config.overlay_generation_bytes),
-            throttle: CheckpointThrottle::default(),
+            paused_until: Nanos(0),
             reservation: Reservation::default(),
         }
     }
@@ -217,8 +217,11 @@ impl Checkpointer {
             false => self.pacing.slice_units(self.progress(), wal, memtable),
         };
         self.pacing.mark_writes_paid(wal, memtable);
-        if is_throttled && !self.throttle.take_step(&self.config, now, work) {
-            return;
+        if is_throttled {
+            if now < self.paused_until {
+                return work.wake_by(self.paused_until);
+            }
+            self.paused_until = now + self.config.checkpoint_rest_nanos;
         }
         let merger = &mut self.merger;
         let next = match self.phase {
@@ -249,10 +252,11 @@ impl Checkpointer {
     /// Whether the checkpoint under way pauses between its steps.
     fn is_throttled(&self, now: Nanos, context: &Context<'_>) -> bool {
         let Context { wal, memtable, pages, receiver, disk, .. } = context;
-        if !(self.phase.writes_pages() && self.throttle.is_useful(&self.config, now, wal)) {
+        if !(self.phase.writes_pages() && throttle::is_useful(&self.config, now, wal)) {
             return false;
         }
         let is_urgent = self.schedule.is_urgent()
+            || self.are_writes_pressed(wal, memtable)
             || self.pacing.is_log_tight(wal)
             || disk.is_closing()
             || receiver.progress().is_some()
@@ -292,7 +296,6 @@ impl Checkpointer {
             return false;
         };
         let used = self.pacing.headroom_used(wal, memtable);
-        self.throttle.checkpoint_ended(used);
         self.pacing.pacer.end(used, now);
         self.committer.finish(superblock, wal, pages);
         if memtable.overlay().is_frozen() {

@@ -18,12 +18,11 @@
 
 use forebay_core::time::Nanos;
 
-/// The most that writes may use before the checkpoint has done anything.
+/// The most that writes may run ahead of the pace: before the checkpoint has done anything, or by their priority. It
+/// exceeds a sweep's batch, by which any tenant can overdraw.
 pub(super) const HEAD_START: f64 = 0.25;
 /// The merge should be done when this part of the room is used.
 pub(super) const DONE_AT: f64 = 0.8;
-/// What the highest priority adds to the allowance. It exceeds a sweep's batch, by which any tenant can overdraw.
-const OVERDRAFT_MAX: f64 = 0.25;
 /// Writes are released in groups, which share a log batch: each batch takes whole blocks and a flush.
 const TICK_NANOS: u64 = Nanos::PER_MILLI;
 /// Under a slow merge, a tick lasts for so many entries, or most batches would be padding.
@@ -37,7 +36,7 @@ const PREVIOUS_WEIGHT: f64 = 0.1;
 const MARGIN: f64 = 0.05;
 
 /// Releases a checkpoint's headroom over time. Amounts are parts of the room.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pacer {
     allowed: f64,
     allowed_at_begin: f64,
@@ -65,22 +64,6 @@ struct Measured {
     unused: f64,
 }
 
-impl Default for Pacer {
-    fn default() -> Pacer {
-        Pacer {
-            allowed: HEAD_START,
-            allowed_at_begin: HEAD_START,
-            entries: 0.0,
-            begun_at: Nanos(0),
-            ticked_at: Nanos(0),
-            merged_at: None,
-            previous: Measured { unused: HEAD_START, ..Measured::default() },
-            is_saturated: false,
-            is_within_batch: false,
-        }
-    }
-}
-
 impl Pacer {
     /// A checkpoint of `entries` begins, with `used` of its room already taken.
     pub(super) fn begin(&mut self, entries: usize, used: f64, now: Nanos) {
@@ -99,7 +82,7 @@ impl Pacer {
 
     /// The same for a tenant of this [priority](super::shares).
     pub(super) fn allowed_with(&self, priority: f64) -> f64 {
-        self.allowed + priority * (1.0 - self.allowed).clamp(0.0, OVERDRAFT_MAX)
+        self.allowed + priority * (1.0 - self.allowed).clamp(0.0, HEAD_START)
     }
 
     /// When [`Pacer::tick`] is due.

@@ -12,10 +12,10 @@
 
 use forebay_core::ids::IdMap;
 
+use super::pacer::HEAD_START;
+
 /// The most that a tenant can be behind, which bounds the burst of one that was idle.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// The same as a part of a small overlay generation.
-const LAG_GENERATION_PART: u64 = 8;
 /// A row costs this much besides its bytes, because even a small one rewrites a part of a leaf.
 const ROW_BYTES: u64 = 512;
 
@@ -46,7 +46,8 @@ pub struct Shares {
 
 impl Shares {
     pub(super) fn new(generation_bytes: usize) -> Shares {
-        let lag_bytes_max = LAG_BYTES_MAX.min(generation_bytes as u64 / LAG_GENERATION_PART);
+        // In a small generation, one tenant's burst must leave half of the overdraft to the others.
+        let lag_bytes_max = LAG_BYTES_MAX.min((generation_bytes as f64 * HEAD_START / 2.0) as u64);
         Shares { written: IdMap::default(), total: 0, front: 0, lag_bytes_max }
     }
 

@@ -403,6 +403,25 @@ fn a_checkpoint_takes_its_time_only_while_clients_write_and_nobody_waits_for_it(
 }
 
 #[test]
+fn a_throttled_checkpoint_ends_within_its_interval_however_long_its_pauses_are() {
+    let (millis, _) = rest_of_checkpoint(roomy(200 * Nanos::PER_MILLI), 1, 45);
+    assert!((500..1_100).contains(&millis), "{millis} ms");
+}
+
+#[test]
+fn a_checkpoint_does_not_pause_while_writes_wait_for_it() {
+    let [plain, resting] = [0, 20].map(|millis| {
+        let device = Device { nanos_each: 20_000, bytes_per_second: 100 << 20, flush_nanos: 0 };
+        let config = StoreConfig { checkpoint_rest_nanos: millis * Nanos::PER_MILLI, ..config() };
+        let mut client = Client::new(config, device, 20_000, 300);
+        client.run(500, 64);
+        client.run(1_000, 64).taken.iter().sum::<u64>()
+    });
+    println!("{resting} writes with pauses, {plain} without");
+    assert!(resting * 100 >= plain * 99);
+}
+
+#[test]
 fn large_values_are_read_side_by_side_for_snapshots_and_ranges() {
     for descending in [None, Some(false), Some(true)] {
         let mut rig = Rig::new(tiny(), 2);
