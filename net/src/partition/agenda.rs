@@ -23,10 +23,9 @@ pub(crate) struct Agenda {
     pub(crate) has_news: bool,
     pub(crate) feed_news: FeedNews,
     pub(crate) holds: Holds,
-    /// The resource that has just stalled a write. None if the write waits for its group or its key instead.
-    pub(crate) bottleneck: Option<Bottleneck>,
-    /// The group whose brake has last stopped a write.
-    pub(crate) braked: Option<GroupOrdinal>,
+    /// The resource that has just stalled a write, and the write's group. None if the write waits for its group or its
+    /// key instead.
+    pub(crate) bottleneck: Option<(Bottleneck, GroupOrdinal)>,
     pub(super) buffers: Buffers,
 }
 

@@ -130,7 +130,7 @@ impl Log<'_> {
     ) -> Result<Mark, Blocked> {
         let (group, holds) = (self.group, &self.agenda.holds);
         if self.replication.holds_writes_of(self.store, group) && !self.is_trimming {
-            self.agenda.bottleneck = Some(Bottleneck::Follower);
+            self.agenda.bottleneck = Some((Bottleneck::Follower, group));
             return Err(self.explain(NotProposed::Changing, entry));
         }
         if !holds.is_empty() && entry.has_key(|key| holds.has(key)) {
@@ -155,7 +155,7 @@ impl Log<'_> {
             }
             NotProposed::Changing => Blocked::Stalled,
             NotProposed::Refused(Refused::Overloaded) => {
-                self.agenda.bottleneck = Some(Bottleneck::Checkpoint);
+                self.agenda.bottleneck = Some((Bottleneck::Checkpoint, self.group));
                 Blocked::Stalled
             }
             NotProposed::Refused(Refused::Failed) => {

@@ -35,14 +35,12 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
 
 use super::Proposal;
+use super::flow::SLACK_BYTES;
+use super::followers::GROUPS_AT_ONCE;
 use super::member::{A_MEMBER, Members, emptied};
 
-/// Members with buffered entries that one turn handles.
-const LOOKS_MAX: usize = 64;
 /// With three replicas, a shard takes so many bytes as a follower for each that it writes as a leader.
 const FOLLOWED_PER_LED: i64 = 2;
-/// The most that leaders or followers can save, which bounds the wait of the other side.
-const SURPLUS_BYTES_MAX: i64 = 256 << 10;
 
 /// A buffered Accept.
 #[derive(Debug)]
@@ -70,21 +68,17 @@ pub(super) struct Arrivals {
     /// Those with entries that wait.
     late: VecDeque<GroupOrdinal>,
     late_bytes: usize,
-    late_bytes_max: usize,
     /// Approximate write units of the entries staged since the last call.
     taken_in: Units,
-    /// What followers have staged beyond their share; negative if the leaders are ahead.
+    /// What followers have staged beyond their share; negative if the leaders are ahead. Each side can save at most
+    /// [`SLACK_BYTES`], which bounds the wait of the other.
     surplus_bytes: i64,
 }
 
 impl Arrivals {
-    pub(super) fn new(late_bytes_max: u64) -> Arrivals {
-        Arrivals { late_bytes_max: late_bytes_max as usize, ..Arrivals::default() }
-    }
-
     fn count_staged(&mut self, bytes: usize, units: Units) {
         self.taken_in += units;
-        self.surplus_bytes = SURPLUS_BYTES_MAX.min(self.surplus_bytes + bytes as i64);
+        self.surplus_bytes = (self.surplus_bytes + bytes as i64).min(SLACK_BYTES as i64);
     }
 }
 
@@ -124,7 +118,7 @@ impl Members {
     /// Counts what the leaders have written by going first. Tables that are not paced thus use up nobody's turn.
     pub fn count_gone_first(&mut self, bytes: u64) {
         let surplus_bytes = self.arrivals.surplus_bytes - FOLLOWED_PER_LED * bytes as i64;
-        self.arrivals.surplus_bytes = surplus_bytes.max(-SURPLUS_BYTES_MAX);
+        self.arrivals.surplus_bytes = surplus_bytes.max(-(SLACK_BYTES as i64));
     }
 
     /// Passes a message and its entries to the replica, behind any buffered entries of the same ballot.
@@ -179,13 +173,8 @@ impl Members {
         let entries = entries.take(if has_gap { 0 } else { usize::MAX });
         let staged = self.stage(store, ordinal, from, message, entries.clone(), now);
         if let (true, Message::Accept { .. }) = (staged.is_full, message) {
-            self.keep(
-                store,
-                ordinal,
-                from,
-                &after(message, staged.taken),
-                entries.skip(staged.taken),
-            );
+            let rest = after(message, staged.taken);
+            self.keep(store, ordinal, from, &rest, entries.skip(staged.taken));
         }
     }
 
@@ -286,11 +275,9 @@ impl Members {
         entries: impl Iterator<Item = Entry<'a>> + Clone,
     ) {
         let wanted: usize = entries.clone().map(|entry| entry.bytes.len()).sum();
-        let mut bytes_max = self.arrivals.late_bytes_max;
-        if store.checkpointer.shares.is_within_share(store.groups.tenant(ordinal)) {
-            bytes_max += bytes_max / 4;
-        }
-        if self.arrivals.late_bytes + wanted > bytes_max {
+        let is_within_share =
+            store.checkpointer.shares.is_within_share(store.groups.tenant(ordinal));
+        if (self.arrivals.late_bytes + wanted) as u64 > self.flow.buffer_bytes(is_within_share) {
             return;
         }
         let mut late = Late {
@@ -317,7 +304,7 @@ impl Members {
     /// Stages buffered entries as far as the store admits them. Members take turns.
     pub(super) fn take_late(&mut self, store: &mut Store, now: Nanos) {
         let mut first_served = None;
-        for _ in 0..self.arrivals.late.len().min(LOOKS_MAX) {
+        for _ in 0..self.arrivals.late.len().min(GROUPS_AT_ONCE) {
             let Some(ordinal) = self.arrivals.late.pop_front() else { return };
             while let Some(member) = self.find(ordinal)
                 && let Some(mut late) = member.late.pop_front()

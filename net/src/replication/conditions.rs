@@ -24,14 +24,13 @@ use forebay_core::paxos::Configuration;
 use forebay_core::time::Nanos;
 use forebay_storage::store::Store;
 
-use super::flow::Trouble;
 use super::member::Members;
 use super::mesh::Mesh;
 use crate::condition::{Condition, Stall};
 
-/// A shard is stalled once a disk operation or a leader's entry has waited this long. A full disk ends its stall after
-/// as long with free space, because each checkpoint frees a little.
-const STALL_NANOS: u64 = 3 * Nanos::PER_SECOND;
+/// A shard is stalled once a disk operation, a leader's entry or its acknowledgement has waited this long. A full disk
+/// ends its stall after as long with free space, because each checkpoint frees a little.
+pub(super) const STALL_NANOS: u64 = 3 * Nanos::PER_SECOND;
 /// The interval of checks, and of a stalled shard's notices.
 const CHECK_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// A notice that is not repeated expires after this long.
@@ -159,11 +158,9 @@ impl Members {
                 false => Condition::Unreachable,
             };
         }
-        match (self.conditions.disk_stall(peer), self.flow.trouble(peer)) {
-            (Some((fault, _)), _) => Condition::Stalled(Stall::Disk(fault)),
-            (None, Some((Trouble::Stuck, _))) => Condition::Stalled(Stall::Unexplained),
-            (None, Some((Trouble::Slow, _))) => Condition::Slow,
-            (None, None) => Condition::Current,
+        match self.conditions.disk_stall(peer) {
+            Some((fault, _)) => Condition::Stalled(Stall::Disk(fault)),
+            None => self.flow.verdict(peer).map_or(Condition::Current, |(condition, _)| condition),
         }
     }
 

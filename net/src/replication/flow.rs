@@ -17,135 +17,101 @@
 //! the busiest tables. A group whose table is within its share may therefore borrow beyond a full window. Only that
 //! group's acknowledgements repay the loan, and all loans together add at most half a window.
 //!
-//! **A follower that stalls** for [`STUCK_NANOS`] may have a brief disk pause. Writes continue evenly, by
-//! [`STUCK_WINDOWS`] more windows, until it counts as lost.
+//! **A follower that pauses** for [`PAUSE_NANOS`] may have a brief disk stall. Writes continue evenly, by
+//! [`BUFFER_WINDOWS`] more windows, until it counts as stalled.
 //!
-//! **Writes do not wait for a lost follower.** A follower is lost if it acknowledges nothing for
-//! [`LOST_NANOS`], or is far slower than the others. Waiting writes hide the others' speed, so after
-//! [`ALONE_NANOS`] of waiting for one follower, the leader probes without it for [`PROBE_NANOS`]. A stalled
-//! follower counts again when it acknowledges. A slow one counts again when it is within the window, or reaches
-//! half of the others' speed. The liveness protocol handles unreachable shards.
+//! **Writes do not wait for a stalled or slow follower** ([`Flow::verdict`]). A follower is stalled while it has
+//! acknowledged nothing for [`STALL_NANOS`]. Waiting writes hide the others' speed, so after as long a wait for one
+//! follower alone, the leader probes without it, and compares the speeds. The liveness protocol handles unreachable
+//! shards. The leader's own WAL gets a verdict too, so that leadership can move.
 //!
-//! **The leader's own WAL** is judged by the same rules. If it stalls or is far slower than a quorum of others,
-//! leadership should move ([`Flow::own_trouble`]).
+//! **Elastic work** (backfills, restores, imports and sweeps) writes while every WAL keeps up. Otherwise it gets a
+//! fixed part of what the leaders write.
 
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 
-/// A follower that has acknowledged nothing for so long stands still.
-const STUCK_NANOS: u64 = 300 * Nanos::PER_MILLI;
-/// By so many windows writes go on meanwhile. With the first one that is a third of what a default log keeps.
-const STUCK_WINDOWS: u64 = 2;
-/// Between two looks while writes wait for their part of that.
-const STUCK_LOOK_NANOS: u64 = 10 * Nanos::PER_MILLI;
-/// And counts as lost after so long.
-const LOST_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// The own log stands still for so long before others should lead: longer than a device that lives takes
-/// for a flush, shorter than clients' patience.
-const OWN_STUCK_NANOS: u64 = Nanos::PER_SECOND;
-/// After writes have waited so long for one follower alone, it is looked at how fast the others are.
-const ALONE_NANOS: u64 = 3 * Nanos::PER_SECOND;
+use super::conditions::STALL_NANOS;
+use crate::condition::{Condition, Stall};
+
+/// A WAL that has acknowledged nothing for this long has paused.
+const PAUSE_NANOS: u64 = 300 * Nanos::PER_MILLI;
+/// Longer than any flush of a healthy device. The leader's own WAL is stalled after this time without progress, and a
+/// slow WAL's speed is measured over this time.
+const FLUSH_NANOS_MAX: u64 = Nanos::PER_SECOND;
+/// The longest time for which writes run ahead of a follower, to show the others' speed.
 const PROBE_NANOS: u64 = 100 * Nanos::PER_MILLI;
-/// So many times slower than the others is far slower.
-const FAR_SLOWER: u64 = 4;
-/// Who was called slow is compared again, over so long, and is not if it is slower by less than this.
-const AGAIN_NANOS: u64 = Nanos::PER_SECOND;
-const HARDLY_SLOWER: u64 = 2;
-/// The part of its window that others may be behind while one is called the only one.
-const OTHERS_PART: u64 = 4;
+/// A WAL becomes slow if the others are this many times faster, and stays slow down to half of this factor.
+const FAR_SLOWER: f64 = 4.0;
+/// The windows of entries that a follower [buffers](super::arrivals).
+const BUFFER_WINDOWS: u64 = 2;
+/// The part of a limit that counts as small. A WAL keeps up if it lacks less than this part of the window.
+const SMALL_PART: u64 = 4;
+/// The bytes of another class of work behind which a client's write may queue.
+pub(super) const SLACK_BYTES: u64 = 128 << 10;
+/// Elastic work earns this part of the bytes that the leaders write.
+const ELASTIC_PART: u64 = 8;
 
-/// Elastic work waits while a WAL lacks this much, or a quarter of the window. A client's write then queues behind little.
-const SLACK_BYTES: u64 = 128 << 10;
-
-/// The parts of a window that one group may borrow, and that all may.
-const GROUP_CREDIT_PART: u64 = 8;
-const CREDIT_PART: u64 = 2;
-
-/// Why a shard's WAL counts as lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
-    /// It takes nothing: the disk is full, or hangs.
-    Stuck,
-    /// It is far slower than the others.
-    Slow,
-}
-
-/// A shard's log, as this one's groups see it.
-#[derive(Debug)]
+/// A shard's WAL, as the groups that are led here see it.
+#[derive(Debug, Default)]
 struct Log {
     peer: Peer,
-    /// Whether it is heard and hears, or is the own.
+    /// Whether heartbeats pass in both directions, or the WAL is this shard's.
     reached: bool,
     /// What it lacks, of all groups that are led here.
     behind_bytes: u64,
     /// What it has acknowledged since the last look.
     moved_bytes: u64,
-    /// When it last did, or began to have something to acknowledge.
-    moved_at: Nanos,
-    /// What it lacked at the last look before it stood still.
-    stood_bytes: u64,
-    /// It lacked something at the last look.
-    was_behind: bool,
-    /// What writes may use although it is more than a window behind.
-    credit_bytes: u64,
-    /// For so long it alone was behind, and acknowledged so much meanwhile.
-    alone_nanos: u64,
-    alone_bytes: u64,
-    probe: Option<Probe>,
-    /// Since it is called slow, and nobody waits for it: since when, what it has taken, and what the fastest has.
-    slow: (Nanos, u64, u64),
-    trouble: Option<(Trouble, Nanos)>,
+    /// Since when it has lacked entries, and acknowledged none.
+    still_since: Option<Nanos>,
+    /// What writes may add although it is more than a window behind. While it pauses, a large write leaves a debt.
+    credit_bytes: i64,
+    race: Race,
+    /// Why writes do not wait for it, and since when they have not.
+    verdict: Option<(Condition, Nanos)>,
 }
 
-/// A moment in which writes do not wait for one WAL, to measure the others' speed.
-#[derive(Clone, Copy, Debug)]
-struct Probe {
-    since: Nanos,
-    /// What the fastest of them has taken.
-    others_bytes: u64,
-    /// It lacked so much then.
-    behind_bytes: u64,
+/// Compares a lagging WAL's speed with that of the fastest other one. Both are pairs of bytes and nanoseconds.
+#[derive(Debug, Default)]
+struct Race {
+    /// The result of the last comparison.
+    is_slow: bool,
+    own: (u64, u64),
+    /// Measured only while writes do not wait for this WAL.
+    others: (u64, u64),
+    /// What the WAL lacked when the current probe began.
+    probe_bytes: Option<u64>,
 }
 
 /// Each WAL's lag, and the bytes that writes may still add.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Flow {
     me: Peer,
     window_bytes: u64,
     logs: Vec<Log>,
-    looked_at: Nanos,
+    pub(super) looked_at: Nanos,
     /// Writes may take so much until the next look.
     room_bytes: u64,
-    /// What the slowest WAL that is not lost lacked at the last look, and the writes since.
+    /// What the slowest WAL without a verdict lacked at the last look, and the writes since.
     ahead_bytes: u64,
+    /// What elastic work has earned.
+    elastic_bytes: i64,
     /// All writes so far.
     pub(super) proposed_bytes: u64,
     /// The sum of the groups' loans.
     pub(super) lent_bytes: u64,
-    /// When to measure again, while a WAL lags.
-    due: Option<Nanos>,
 }
 
 impl Flow {
-    pub(super) fn new(me: Peer, window_bytes: u64, now: Nanos) -> Flow {
-        Flow {
-            me,
-            window_bytes,
-            logs: Vec::new(),
-            looked_at: now,
-            room_bytes: u64::MAX,
-            ahead_bytes: 0,
-            proposed_bytes: 0,
-            lent_bytes: 0,
-            due: None,
-        }
+    pub(super) fn new(me: Peer, window_bytes: u64) -> Flow {
+        Flow { me, window_bytes, room_bytes: u64::MAX, ..Flow::default() }
     }
 
     /// Begins a new measurement of all WALs' lag.
     pub(super) fn begin_look(&mut self) {
         self.lent_bytes = 0;
         // A measurement costs only the peers with writes in flight.
-        self.logs.retain(|log| log.reached || log.behind_bytes > 0 || log.trouble.is_some());
+        self.logs.retain(|log| log.reached);
         for log in &mut self.logs {
             (log.behind_bytes, log.moved_bytes, log.reached) = (0, 0, false);
         }
@@ -154,21 +120,7 @@ impl Flow {
     /// Of one group: what the log of `peer` lacks, and what it has acknowledged since the last look.
     pub(super) fn see(&mut self, peer: Peer, reached: bool, behind_bytes: u64, moved_bytes: u64) {
         let at = self.logs.iter().position(|log| log.peer == peer).unwrap_or_else(|| {
-            self.logs.push(Log {
-                peer,
-                reached,
-                behind_bytes: 0,
-                moved_bytes: 0,
-                moved_at: self.looked_at,
-                stood_bytes: 0,
-                was_behind: false,
-                credit_bytes: 0,
-                alone_nanos: 0,
-                alone_bytes: 0,
-                probe: None,
-                slow: (self.looked_at, 0, 0),
-                trouble: None,
-            });
+            self.logs.push(Log { peer, ..Log::default() });
             self.logs.len() - 1
         });
         let log = &mut self.logs[at];
@@ -180,78 +132,52 @@ impl Flow {
     /// Judges the measurement, and sets how much writes may add until the next one.
     pub(super) fn end_look(&mut self, now: Nanos) {
         let (window, passed) = (self.window_bytes, now.since(self.looked_at));
-        self.looked_at = now;
-        self.due = None;
-        // Of those that are behind: if it is one only, it keeps the others waiting.
-        let mut behind = self.logs.iter().filter(|log| log.is_far_behind(window / OTHERS_PART));
-        let alone = behind.next().filter(|_| behind.next().is_none()).map(|log| log.peer);
-        // What the fastest has taken, and the next one.
-        let (mut fastest, mut next) = ((0, None), 0);
-        for log in &self.logs {
-            if log.moved_bytes >= fastest.0 {
-                next = std::mem::replace(&mut fastest, (log.moved_bytes, Some(log.peer))).0;
-            } else {
-                next = next.max(log.moved_bytes);
-            }
-        }
-        let (mut room, mut due) = (u64::MAX, u64::MAX);
-        for log in &mut self.logs {
+        (self.looked_at, self.room_bytes, self.ahead_bytes) = (now, u64::MAX, 0);
+        let lagging = self.logs.iter().filter(|log| log.lacks(window / SMALL_PART)).count();
+        for at in 0..self.logs.len() {
+            let others = self.logs.iter().filter(|log| log.peer != self.logs[at].peer);
+            let lags = self.logs[at].lacks(window / SMALL_PART);
+            let others = lags.then(|| others.map(|log| log.moved_bytes).max().unwrap_or(0));
+            let log = &mut self.logs[at];
             let is_own = log.peer == self.me;
-            let is_behind = log.is_far_behind(0);
             // The time before it lacked anything is not held against it.
-            let goes_on = std::mem::replace(&mut log.was_behind, is_behind) && is_behind;
-            if !goes_on || log.moved_bytes > 0 {
-                log.moved_at = now;
+            let passed = log.still_since.map_or(0, |_| passed);
+            let still_since = log.still_since.filter(|_| log.moved_bytes == 0);
+            log.still_since = log.lacks(1).then(|| still_since.unwrap_or(now));
+            match others {
+                Some(others) => log.compare(others, passed, lagging == 1, is_own, window),
+                None => log.race = Race::default(),
             }
-            if alone == Some(log.peer) && goes_on && log.trouble.is_none() {
-                log.alone_nanos += passed;
-                log.alone_bytes += log.moved_bytes;
-            } else if !log.is_far_behind(window / OTHERS_PART) {
-                (log.alone_nanos, log.alone_bytes, log.probe) = (0, 0, None);
+            let condition =
+                match log.is_still(if is_own { FLUSH_NANOS_MAX } else { STALL_NANOS }, now) {
+                    true => Some(Condition::Stalled(Stall::Unexplained)),
+                    false => log.race.is_slow.then_some(Condition::Slow),
+                };
+            log.verdict = condition.map(|it| (it, log.verdict.map_or(now, |(_, since)| since)));
+            if log.reached && log.verdict.is_none() {
+                self.ahead_bytes = self.ahead_bytes.max(log.behind_bytes);
+                if !is_own {
+                    self.room_bytes = self.room_bytes.min(log.room_bytes(window, passed, now));
+                }
             }
-            let others = if fastest.1 == Some(log.peer) { next } else { fastest.0 };
-            let is_slow = log.is_far_slower(others, is_own, window, now);
-            let keeps_up = log.keeps_up(others, now);
-            log.judge(is_own, (is_slow, keeps_up), window, now);
-            let still = now.since(log.moved_at);
-            if log.behind_bytes > 0 {
-                let mut later = [STUCK_NANOS, OWN_STUCK_NANOS, LOST_NANOS].into_iter();
-                let next = later.find(|at| *at > still);
-                due = due.min(next.map_or(u64::MAX, |at| log.moved_at.0 + at));
-            }
-            if is_own || !log.reached || log.trouble.is_some() {
-                continue;
-            }
-            if let Some(stuck) = still.checked_sub(STUCK_NANOS) {
-                let more = STUCK_WINDOWS * window * stuck / (LOST_NANOS - STUCK_NANOS);
-                let allowed = log.stood_bytes.max(window) + more;
-                room = room.min(allowed.saturating_sub(log.behind_bytes));
-                due = due.min(now.0 + STUCK_LOOK_NANOS);
-                continue;
-            }
-            log.stood_bytes = log.behind_bytes;
-            if let Some(probe) = log.probe {
-                room = room.min((probe.behind_bytes + window).saturating_sub(log.behind_bytes));
-                continue;
-            }
-            room = room.min(log.room_bytes(window));
         }
-        self.room_bytes = room;
-        let counted = self.logs.iter().filter(|log| log.reached && log.trouble.is_none());
-        self.ahead_bytes = counted.map(|log| log.behind_bytes).max().unwrap_or(0);
-        self.due = (due < u64::MAX).then_some(Nanos(due));
     }
 
-    /// Charges a proposed write.
-    pub(super) fn wrote(&mut self, bytes: u64) {
+    /// Charges a proposed write. Returns the bytes that its group has borrowed.
+    pub(super) fn wrote(&mut self, bytes: u64) -> u64 {
         self.ahead_bytes += bytes;
         self.proposed_bytes += bytes;
-        if self.room_bytes < u64::MAX {
-            self.room_bytes = self.room_bytes.saturating_sub(bytes);
-            for log in self.logs.iter_mut().filter(|log| log.behind_bytes >= self.window_bytes) {
-                log.credit_bytes = log.credit_bytes.saturating_sub(bytes);
-            }
+        let earned = self.elastic_bytes + (bytes / ELASTIC_PART) as i64;
+        self.elastic_bytes = earned.min((SLACK_BYTES / SMALL_PART) as i64);
+        if self.holds() {
+            self.lent_bytes += bytes;
+            return bytes;
         }
+        self.room_bytes = self.room_bytes.saturating_sub(bytes);
+        for log in self.logs.iter_mut().filter(|log| log.credit_bytes > 0) {
+            log.credit_bytes -= bytes as i64;
+        }
+        0
     }
 
     /// Whether writes wait for a follower.
@@ -259,131 +185,111 @@ impl Flow {
         self.room_bytes == 0
     }
 
-    /// Whether every WAL keeps up so well that elastic work may write. What a WAL in a far zone lacks is mostly on the
-    /// wire, where no client's write queues behind it.
-    pub(super) fn has_slack(&self, is_far: bool) -> bool {
-        self.ahead_bytes < self.window_bytes / OTHERS_PART
-            && (is_far || self.ahead_bytes < SLACK_BYTES)
+    /// Whether writes wait while a WAL has paused, so that no acknowledgement causes the next look.
+    pub(super) fn needs_timer(&self) -> bool {
+        self.holds() && self.logs.iter().any(|log| log.is_still(PAUSE_NANOS, self.looked_at))
+    }
+
+    /// Whether no WAL lacks anything.
+    pub(super) fn is_idle(&self) -> bool {
+        self.ahead_bytes == 0 && !self.logs.iter().any(|log| log.lacks(1))
+    }
+
+    /// Whether elastic work may write so many bytes. What a WAL in a far zone lacks is mostly on the wire, where no
+    /// client's write queues behind it.
+    pub(super) fn admits_elastic(&mut self, bytes: usize, is_pressed: bool, is_far: bool) -> bool {
+        let has_slack = !is_pressed
+            && self.ahead_bytes < self.window_bytes / SMALL_PART
+            && (is_far || self.ahead_bytes < SLACK_BYTES);
+        let uses_credit = !has_slack && self.elastic_bytes > 0;
+        self.elastic_bytes -= if uses_credit { bytes as i64 } else { 0 };
+        has_slack || uses_credit
+    }
+
+    /// The bytes that a follower buffers. The entries of tables within their share may use the space for loans too.
+    pub(super) fn buffer_bytes(&self, is_within_share: bool) -> u64 {
+        BUFFER_WINDOWS * self.window_bytes + if is_within_share { self.loans_bytes() } else { 0 }
+    }
+
+    fn loans_bytes(&self) -> u64 {
+        BUFFER_WINDOWS * self.window_bytes / SMALL_PART
     }
 
     /// Whether a group that has borrowed so much may write although the window is full.
     pub(super) fn lends(&self, borrowed_bytes: u64) -> bool {
-        borrowed_bytes < self.window_bytes / GROUP_CREDIT_PART
-            && self.lent_bytes < self.window_bytes / CREDIT_PART
+        borrowed_bytes < self.loans_bytes() / SMALL_PART && self.lent_bytes < self.loans_bytes()
     }
 
-    /// No WAL lags.
-    pub(super) fn rest(&mut self) {
-        (self.due, self.ahead_bytes) = (None, 0);
-    }
-
-    /// To look again by then, though nothing arrives.
-    pub(super) fn next_due(&self) -> Option<Nanos> {
-        self.due
-    }
-
-    /// Why the log of `peer` counts as lost, and since when.
-    pub(super) fn trouble(&self, peer: Peer) -> Option<(Trouble, Nanos)> {
-        self.logs.iter().find(|log| log.peer == peer).and_then(|log| log.trouble)
-    }
-
-    /// Why others should lead what is led here.
-    pub(super) fn own_trouble(&self) -> Option<Trouble> {
-        self.trouble(self.me).map(|(trouble, _)| trouble)
+    /// Whether the WAL of `peer` is stalled or slow, and since when.
+    pub(super) fn verdict(&self, peer: Peer) -> Option<(Condition, Nanos)> {
+        self.logs.iter().find(|log| log.peer == peer)?.verdict
     }
 
     /// Whether the log of `peer` lacks more than writes may be ahead. The lag of an unreachable peer does not count,
     /// because it is not measured again until the next write.
     pub(super) fn is_far_behind(&self, peer: Peer) -> bool {
-        let window = self.window_bytes;
-        self.logs.iter().any(|log| log.peer == peer && log.is_far_behind(2 * window))
+        self.logs.iter().any(|log| log.peer == peer && log.lacks(self.buffer_bytes(false)))
     }
 
-    /// Whether the log of `peer` is heard, and moves.
+    /// Whether the WAL of `peer` is neither slow nor paused.
     pub(super) fn is_well(&self, peer: Peer) -> bool {
         let log = self.logs.iter().find(|log| log.peer == peer);
-        log.is_none_or(|log| {
-            log.trouble.is_none() && self.looked_at.since(log.moved_at) < STUCK_NANOS
-        })
+        log.is_none_or(|log| log.verdict.is_none() && !log.is_still(PAUSE_NANOS, self.looked_at))
     }
 }
 
 impl Log {
-    fn is_far_behind(&self, bytes: u64) -> bool {
-        self.reached && self.behind_bytes >= bytes.max(1)
+    fn lacks(&self, bytes: u64) -> bool {
+        self.reached && self.behind_bytes >= bytes
+    }
+
+    fn is_still(&self, nanos: u64, now: Nanos) -> bool {
+        self.still_since.is_some_and(|since| now.since(since) >= nanos)
     }
 
     /// What writes may take until the next look, for this log's sake.
-    fn room_bytes(&mut self, window: u64) -> u64 {
-        if self.behind_bytes < window {
+    fn room_bytes(&mut self, window: u64, passed: u64, now: Nanos) -> u64 {
+        let limit_bytes = window + self.race.probe_bytes.unwrap_or(0);
+        if self.behind_bytes < limit_bytes {
             self.credit_bytes = 0;
-            return window - self.behind_bytes;
+            return limit_bytes - self.behind_bytes;
         }
-        self.credit_bytes = (self.credit_bytes + self.moved_bytes / 2).min(window / OTHERS_PART);
-        self.credit_bytes
+        let earned = match self.is_still(PAUSE_NANOS, now) {
+            true => BUFFER_WINDOWS * window * passed / STALL_NANOS,
+            // Each acknowledgement admits at least one write, so a light load does not queue behind a slow catch-up.
+            false => self.moved_bytes / 2 + self.credit_bytes.min(0).unsigned_abs(),
+        };
+        self.credit_bytes = (self.credit_bytes + earned as i64).min((window / SMALL_PART) as i64);
+        self.credit_bytes.max(0) as u64
     }
 
-    /// Whether it has kept far faster logs waiting. `others` is what the fastest of them has taken since the last
-    /// look.
-    fn is_far_slower(&mut self, others: u64, is_own: bool, window: u64, now: Nanos) -> bool {
-        if self.alone_nanos < ALONE_NANOS {
-            return false;
+    /// Continues the race of a lagging WAL. `others` is what the fastest other one has taken in the `passed` time.
+    fn compare(&mut self, others: u64, passed: u64, is_alone: bool, is_own: bool, window: u64) {
+        let race = &mut self.race;
+        let runs_free = race.is_slow || race.probe_bytes.is_some();
+        if is_alone || runs_free {
+            race.own = (race.own.0 + self.moved_bytes, race.own.1 + passed);
         }
-        if is_own {
-            // It slows itself: what is written here waits for it in any case.
-            return true;
+        if !runs_free {
+            match race.own.1 >= STALL_NANOS {
+                // The own WAL needs no probe, because every write waits for it in any case.
+                true if is_own => *race = Race { is_slow: true, ..Race::default() },
+                true => race.probe_bytes = Some(self.behind_bytes),
+                false => {}
+            }
+            return;
         }
-        let Some(probe) = &mut self.probe else {
-            let behind_bytes = self.behind_bytes;
-            self.probe = Some(Probe { since: now, others_bytes: 0, behind_bytes });
-            return false;
+        race.others = (race.others.0 + others, race.others.1 + passed);
+        // A probe may add a window, and would then wait for this WAL again. So it ends half way.
+        let is_seen = race.probe_bytes.is_some_and(|it| self.behind_bytes >= it + window / 2);
+        let (nanos, factor) = match race.is_slow {
+            true => (FLUSH_NANOS_MAX, FAR_SLOWER / 2.0),
+            false => (if is_seen { 1 } else { PROBE_NANOS }, FAR_SLOWER),
         };
-        probe.others_bytes += others;
-        let probed_nanos = now.since(probe.since);
-        // Writes may go a window farther, and would wait there for this one: half of that is enough to see.
-        let is_seen = self.behind_bytes >= probe.behind_bytes + window / 2;
-        if probed_nanos == 0 || (probed_nanos < PROBE_NANOS && !is_seen) {
-            return false;
+        if race.others.1 >= nanos {
+            let [own, others] = [race.own, race.others].map(|it| it.0 as f64 / it.1 as f64);
+            *race = Race { is_slow: others >= factor * own, ..Race::default() };
         }
-        // Bytes by time, compared without a division.
-        let others = u128::from(probe.others_bytes) * u128::from(self.alone_nanos);
-        let own = u128::from(self.alone_bytes) * u128::from(probed_nanos);
-        (self.alone_nanos, self.alone_bytes, self.probe) = (0, 0, None);
-        others > u128::from(FAR_SLOWER) * own
-    }
-
-    /// Whether a WAL that counts as slow keeps up, now that writes do not wait for it.
-    fn keeps_up(&mut self, others: u64, now: Nanos) -> bool {
-        let (since, own_bytes, others_bytes) = &mut self.slow;
-        if self.trouble.is_none_or(|(trouble, _)| trouble != Trouble::Slow) {
-            self.slow = (now, 0, 0);
-            return false;
-        }
-        *own_bytes += self.moved_bytes;
-        *others_bytes += others;
-        if now.since(*since) < AGAIN_NANOS {
-            return false;
-        }
-        let keeps_up = *others_bytes < HARDLY_SLOWER * *own_bytes;
-        self.slow = (now, 0, 0);
-        keeps_up
-    }
-
-    fn judge(&mut self, is_own: bool, (is_slow, keeps_up): (bool, bool), window: u64, now: Nanos) {
-        let is_back = match self.trouble {
-            Some((Trouble::Stuck, _)) => self.moved_at == now,
-            _ => keeps_up || self.behind_bytes < window / 2,
-        };
-        if is_back || !self.reached {
-            self.trouble = None;
-        }
-        let lost_nanos = if is_own { OWN_STUCK_NANOS } else { LOST_NANOS };
-        let found = match now.since(self.moved_at) >= lost_nanos {
-            true => Trouble::Stuck,
-            false if is_slow => Trouble::Slow,
-            false => return,
-        };
-        self.trouble.get_or_insert((found, now));
     }
 }
 
@@ -391,6 +297,7 @@ impl Log {
 mod tests {
     use super::*;
 
+    const STALLED: Condition = Condition::Stalled(Stall::Unexplained);
     const ME: Peer = Peer(0);
     const WINDOW: u64 = 1_000_000;
     const MILLI: u64 = Nanos::PER_MILLI;
@@ -402,12 +309,20 @@ mod tests {
         behind: [u64; 3],
         now: Nanos,
         written: u64,
+        write_bytes: u64,
     }
 
     impl Logs {
         fn new(speeds: [u64; 3]) -> Logs {
             let now = Nanos(Nanos::PER_SECOND);
-            Logs { flow: Flow::new(ME, WINDOW, now), speeds, behind: [0; 3], now, written: 0 }
+            Logs {
+                flow: Flow::new(ME, WINDOW),
+                speeds,
+                behind: [0; 3],
+                now,
+                written: 0,
+                write_bytes: 1_000,
+            }
         }
 
         /// Clients write as fast as they may; says how much.
@@ -422,11 +337,11 @@ mod tests {
                     self.flow.see(Peer(peer), true, *behind, moved);
                 }
                 self.flow.end_look(self.now);
-                for _ in 0..offered / 1000 {
+                for _ in 0..offered / self.write_bytes {
                     if !self.flow.holds() {
-                        self.flow.wrote(1000);
-                        self.behind.iter_mut().for_each(|behind| *behind += 1000);
-                        self.written += 1000;
+                        self.flow.wrote(self.write_bytes);
+                        self.behind.iter_mut().for_each(|behind| *behind += self.write_bytes);
+                        self.written += self.write_bytes;
                     }
                 }
             }
@@ -444,7 +359,7 @@ mod tests {
             // A window more while it is looked at how fast the others are.
             assert!(logs.behind[2] <= 2 * WINDOW + 1000);
         }
-        assert_eq!((logs.flow.own_trouble(), logs.flow.trouble(Peer(2))), (None, None));
+        assert_eq!((logs.flow.verdict(ME), logs.flow.verdict(Peer(2))), (None, None));
         logs.speeds[2] = 200_000;
         logs.run(500, 150_000);
         assert_eq!(logs.run(200, 150_000), 200 * 150_000, "nobody is waited for without need");
@@ -460,15 +375,15 @@ mod tests {
             assert!(logs.run(100, 100_000) > 0, "writes go on");
         }
         assert!(logs.behind[1] <= 3 * WINDOW, "{} bytes behind", logs.behind[1]);
-        assert_eq!(logs.flow.trouble(Peer(1)), None);
+        assert_eq!(logs.flow.verdict(Peer(1)), None);
         logs.run(200, 100_000);
         assert_eq!(logs.run(1_000, 100_000), 1_000 * 100_000, "it slows nobody");
-        assert!(matches!(logs.flow.trouble(Peer(1)), Some((Trouble::Stuck, _))));
+        assert!(matches!(logs.flow.verdict(Peer(1)), Some((STALLED, _))));
         assert!(!logs.flow.is_well(Peer(1)) && logs.flow.is_well(Peer(2)));
         // It comes back, and catches up while writes go on.
         logs.speeds[1] = 200_000;
         logs.run(10_000, 100_000);
-        assert_eq!(logs.flow.trouble(Peer(1)), None);
+        assert_eq!(logs.flow.verdict(Peer(1)), None);
         assert!(logs.behind[1] < WINDOW);
     }
 
@@ -480,15 +395,22 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_that_is_windows_behind_admits_a_write_for_each_small_acknowledgement() {
+        let mut logs = Logs::new([200_000, 1_000, 200_000]);
+        logs.behind[1] = 5 * WINDOW;
+        assert_eq!(logs.run(20, 1_000), 20 * 1_000);
+    }
+
+    #[test]
     fn a_follower_that_is_far_slower_slows_nobody_for_long() {
         let mut logs = Logs::new([200_000, 200_000, 10_000]);
         logs.run(10_000, 100_000);
-        assert!(matches!(logs.flow.trouble(Peer(2)), Some((Trouble::Slow, _))));
+        assert!(matches!(logs.flow.verdict(Peer(2)), Some((Condition::Slow, _))));
         assert_eq!(logs.run(1_000, 100_000), 1_000 * 100_000);
         // It is a little slower only: it is waited for again, and gets everything.
         logs.speeds[2] = 90_000;
         logs.run(20_000, 100_000);
-        assert_eq!(logs.flow.trouble(Peer(2)), None);
+        assert_eq!(logs.flow.verdict(Peer(2)), None);
         assert!(logs.behind[2] <= 2 * WINDOW + 1000, "{} bytes behind", logs.behind[2]);
     }
 
@@ -511,12 +433,53 @@ mod tests {
             logs.run(20, 0);
             logs.now = logs.now + 60 * Nanos::PER_SECOND;
             assert_eq!(logs.run(1, 10_000), 10_000);
-            assert_eq!(logs.flow.own_trouble(), None);
+            assert_eq!(logs.flow.verdict(ME), None);
         }
         logs.speeds[0] = 0;
         logs.run(900, 10_000);
-        assert_eq!(logs.flow.own_trouble(), None);
+        assert_eq!(logs.flow.verdict(ME), None);
         logs.run(200, 10_000);
-        assert_eq!(logs.flow.own_trouble(), Some(Trouble::Stuck));
+        assert!(matches!(logs.flow.verdict(ME), Some((STALLED, _))));
+    }
+
+    #[test]
+    fn an_own_wal_that_alone_lags_for_three_seconds_is_slow_until_it_has_caught_up() {
+        let mut logs = Logs::new([10_000, 200_000, 200_000]);
+        logs.run(3_100, 100_000);
+        assert!(matches!(logs.flow.verdict(ME), Some((Condition::Slow, _))));
+        logs.speeds[0] = 1_000 * WINDOW;
+        logs.run(1, 100_000);
+        assert_eq!(logs.flow.verdict(ME), None);
+    }
+
+    #[test]
+    fn large_writes_do_not_run_away_from_a_paused_follower() {
+        let mut logs = Logs::new([WINDOW, 0, WINDOW]);
+        logs.write_bytes = 400_000;
+        logs.run(2_900, 400_000);
+        assert!((2 * WINDOW..4 * WINDOW).contains(&logs.behind[1]), "{:?}", logs.behind);
+        assert!(logs.flow.needs_timer());
+    }
+
+    #[test]
+    fn elastic_work_runs_ahead_by_little_unless_the_lag_is_on_the_wire() {
+        let rows = [false, true].map(|is_far| {
+            let mut flow = Flow::new(ME, 6 * WINDOW);
+            let admits = || flow.admits_elastic(1_000, false, is_far).then(|| flow.wrote(1_000));
+            std::iter::from_fn(admits).count()
+        });
+        assert!(rows[0] < 200 && (1_500..1_600).contains(&rows[1]), "{rows:?}");
+    }
+
+    #[test]
+    fn elastic_work_gets_an_eighth_of_a_saturated_shard_and_saves_little() {
+        let mut flow = Flow::new(ME, WINDOW);
+        let mut rows_after = |client_bytes: u64| {
+            flow.wrote(client_bytes);
+            let admits = || flow.admits_elastic(1_000, true, false).then(|| flow.wrote(1_000));
+            std::iter::from_fn(admits).count()
+        };
+        assert!(rows_after(1 << 40) <= 40);
+        assert_eq!((0..7_000).map(|_| rows_after(1_000)).sum::<usize>(), 1_000);
     }
 }

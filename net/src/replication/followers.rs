@@ -9,12 +9,11 @@ use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::flow::Trouble;
 use super::member::Members;
 use crate::condition::{Condition, Stall};
 
-/// More groups than these are not looked at in every turn, but after [`LOOK_NANOS`].
-const GROUPS_AT_ONCE: usize = 64;
+/// The groups that one turn handles. The lag of more groups is measured only every [`LOOK_NANOS`].
+pub(super) const GROUPS_AT_ONCE: usize = 64;
 const LOOK_NANOS: u64 = Nanos::PER_MILLI;
 /// What an entry takes beside its bytes, in log and frames.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
@@ -81,8 +80,7 @@ impl Members {
         let known = member.replica.configuration().filter(|_| member.serves);
         let members = known.iter().flat_map(|known| known.configuration.members());
         let needs = members.filter(|other| {
-            let trouble = self.flow.trouble(other.peer);
-            let lost_nanos = trouble.map_or(0, |(_, since)| now.since(since));
+            let lost_nanos = self.flow.verdict(other.peer).map_or(0, |(_, since)| now.since(since));
             other.id != member.id
                 && lost_nanos.max(self.liveness.missed_nanos(other.peer, now)) < KEPT_NANOS
         });
@@ -124,7 +122,8 @@ impl Members {
             return;
         }
         let is_full = condition == Condition::Stalled(Stall::Disk(DiskFault::Full));
-        let is_wal_stuck = self.flow.own_trouble() == Some(Trouble::Stuck);
+        let is_wal_stuck =
+            matches!(self.flow.verdict(self.liveness.me()), Some((Condition::Stalled(_), _)));
         self.yield_at = now + YIELDS_NANOS;
         for index in 0..self.list.len() {
             let Some(member) = self.list[index].as_deref_mut() else { continue };
@@ -193,9 +192,7 @@ impl Members {
     /// Charges a proposed entry to flow control.
     pub(super) fn wrote(&mut self, ordinal: GroupOrdinal, bytes: usize, takes_space: bool) {
         let bytes = bytes as u64 + ENTRY_OVERHEAD_BYTES;
-        let loan_bytes = if self.flow.holds() { bytes } else { 0 };
-        self.flow.lent_bytes += loan_bytes;
-        self.flow.wrote(bytes);
+        let loan_bytes = self.flow.wrote(bytes);
         let ahead = &mut self.list[ordinal.0 as usize].as_deref_mut().expect("it proposed").ahead;
         ahead.wrote(bytes, takes_space);
         ahead.borrowed_bytes += loan_bytes;
@@ -204,22 +201,18 @@ impl Members {
         }
     }
 
-    /// When to measure the lag again, even if no message arrives.
+    /// When to measure the lag again, even if no message arrives. For the verdicts, the turns of heartbeats suffice.
     pub(super) fn next_look(&self) -> Option<Nanos> {
-        self.flow.next_due().map(|due| due.max(self.looked_at + LOOK_NANOS))
+        self.flow.needs_timer().then(|| self.flow.looked_at + LOOK_NANOS)
     }
 
     /// Measures each member's lag in the groups that this shard leads.
     pub(super) fn look_at_logs(&mut self, now: Nanos) {
         let many = self.ahead.len() > GROUPS_AT_ONCE;
-        let idle = self.ahead.is_empty() && !self.flow.holds();
-        if idle {
-            return self.flow.rest();
-        }
-        if many && now < self.looked_at + LOOK_NANOS {
+        let idle = self.ahead.is_empty() && self.flow.is_idle();
+        if idle || many && now < self.flow.looked_at + LOOK_NANOS {
             return;
         }
-        self.looked_at = now;
         let Members { flow, ahead, list, liveness, .. } = self;
         flow.begin_look();
         ahead.retain(|ordinal| {
@@ -253,7 +246,7 @@ impl Members {
                     moved * ahead.entry_bytes,
                 );
                 ahead.listed |= behind > 0 && reached;
-                if ahead.borrowed_bytes > 0 && reached && flow.trouble(other.peer).is_none() {
+                if ahead.borrowed_bytes > 0 && reached && flow.verdict(other.peer).is_none() {
                     lag_slots = lag_slots.max(behind);
                 }
             }

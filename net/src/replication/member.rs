@@ -157,7 +157,6 @@ pub struct Members {
     /// The groups that this shard leads, and that have proposed entries which some member has not written to its WAL
     /// yet. Flow control measures how far those members lag.
     pub(super) ahead: Vec<GroupOrdinal>,
-    pub(super) looked_at: Nanos,
     pub(super) yield_at: Nanos,
     /// The observations from which this shard decides which shards are stalled: running, but unable to follow their
     /// leaders.
@@ -207,11 +206,7 @@ pub(super) fn emptied<'a>(mut offered: Vec<Offered<'_>>) -> Vec<Offered<'a>> {
 }
 
 impl Members {
-    pub(super) fn new(
-        liveness: Liveness,
-        (flow, arrivals): (Flow, Arrivals),
-        seed: u64,
-    ) -> Members {
+    pub(super) fn new(liveness: Liveness, flow: Flow, seed: u64) -> Members {
         Members {
             liveness,
             partners: Partners::default(),
@@ -231,11 +226,10 @@ impl Members {
             effects: Vec::new(),
             passing: None,
             offered: Vec::new(),
-            arrivals,
+            arrivals: Arrivals::default(),
             outbox: Outbox::default(),
             flow,
             ahead: Vec::new(),
-            looked_at: Nanos(0),
             yield_at: Nanos(0),
             conditions: Conditions::default(),
             round_trips: RoundTrips::default(),

@@ -115,7 +115,6 @@ use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Tic
 
 use crate::link::{LinkEvent, LinkSettings, Links};
 use crate::machine::{ConnId, Effects};
-use arrivals::Arrivals;
 use compare::Comparisons;
 use flow::Flow;
 use member::Members;
@@ -233,11 +232,7 @@ impl Replication {
         let window_bytes = store.checkpointer.follower_window_bytes();
         let mut replication = Replication {
             me,
-            members: Members::new(
-                liveness,
-                (Flow::new(me.peer, window_bytes, now), Arrivals::new(2 * window_bytes)),
-                seed,
-            ),
+            members: Members::new(liveness, Flow::new(me.peer, window_bytes), seed),
             mesh: mesh::Mesh::new(me.peer, Links::new(identity, LinkSettings::DEFAULT)),
             wal_check: Default::default(),
             quorum_loss: Default::default(),

@@ -62,10 +62,10 @@ impl Replication {
         self.members.flow.holds()
     }
 
-    /// Whether the WALs of all members keep up so well that elastic work may write.
-    #[must_use]
-    pub fn has_slack(&self) -> bool {
-        self.members.flow.has_slack(self.round_trip_nanos() > 0)
+    /// Whether elastic work may write so many bytes now (module `flow`).
+    pub fn admits_elastic(&mut self, store: &Store, bytes: usize) -> bool {
+        let is_far = self.round_trip_nanos() > 0;
+        self.members.flow.admits_elastic(bytes, store.are_writes_pressed(), is_far)
     }
 
     /// See [`Liveness::round_trip_nanos`](forebay_core::liveness::Liveness::round_trip_nanos).

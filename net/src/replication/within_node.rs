@@ -106,7 +106,7 @@ impl Handoffs {
         old: MemberId,
         now: Nanos,
     ) -> bool {
-        known.members().iter().all(|it| it.id == old || members.flow.trouble(it.peer).is_none())
+        known.members().iter().all(|it| it.id == old || members.flow.verdict(it.peer).is_none())
             && !leaving.is_announced(now)
     }
 

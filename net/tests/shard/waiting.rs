@@ -5,6 +5,7 @@ use forebay_core::expression::SortKeyCondition;
 use forebay_core::global::{Content, Member, Replicas, Version, Versioned};
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
+use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
     BatchGetRequest, BatchOperation, ChangeRequest, DeleteTableRequest, ErrorCode, GlobalRequest,
     PartitionRequest, PutRequest, ReturnValues,
@@ -12,6 +13,8 @@ use forebay_core::message::{
 use forebay_core::table::{TableDescription, to_json};
 use forebay_core::testing::or_soak;
 use forebay_core::time::Nanos;
+use forebay_net::frame;
+use forebay_net::machine::SendBuf;
 use forebay_storage::block::ShardFile;
 use forebay_storage::sim_disk::{EIO, Fault};
 
@@ -366,6 +369,30 @@ fn a_client_that_is_not_listened_to_because_its_writes_wait_hears_that_the_shard
     let signs = sim.peer(client).signs_of_life;
     sim.steps(4_000);
     assert_eq!((sim.peer(client).signs_of_life, sim.peer(idle).signs_of_life), (signs, 0));
+}
+
+#[test]
+fn a_large_frame_waits_with_keepalives_until_a_silent_client_has_lost_its_memory() {
+    let mut sim = Sim::new(SimConfig::SMALL, 78);
+    let table = sim.create_table("table", None, 1).id.0;
+    let (silent, waiting) = (sim.connect(0), sim.connect(0));
+    let mut start = SendBuf::new();
+    frame::append(&mut start, 1, &put(table, &bytes(&row(0))));
+    start[..4].copy_from_slice(&(FRAME_BYTES_MAX as u32 / 4 * 3).to_le_bytes());
+    for client in [silent, waiting] {
+        sim.send_bytes(client, &start);
+        sim.steps(50);
+    }
+    let mut states_after = |quarter_seconds: u64| {
+        for _ in 0..quarter_seconds {
+            sim.now = sim.now + Nanos::PER_SECOND / 4;
+            sim.steps(10);
+        }
+        let signs_of_life = sim.peer(waiting).signs_of_life;
+        (sim.peer(silent).closed, sim.peer(waiting).paused, signs_of_life >= 8)
+    };
+    assert_eq!(states_after(9), (false, true, true));
+    assert_eq!(states_after(6), (true, false, true));
 }
 
 #[test]

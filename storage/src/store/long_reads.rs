@@ -1,7 +1,7 @@
 //! Reads that pass many rows: skipping runs of dead ones, reading far ahead, and fetching pages in bulk.
 
 use super::read::just_after;
-use super::{BulkReader, GroupOrdinal, PageId, RangeEnd, Store, Visit};
+use super::{GroupOrdinal, PageId, RangeEnd, Store, Visit};
 use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::tree::page::PageView;
@@ -112,8 +112,8 @@ impl LongReads<'_> {
     }
 
     /// Like [`Store::fetch`], for work that reads many pages at once. The read may wait behind other such reads.
-    pub fn fetch_in_bulk(&mut self, page: PageRef, reader: BulkReader) -> PageId {
-        self.0.pages.fetch_in_bulk(page, reader, &mut self.0.disk)
+    pub fn fetch_in_bulk(&mut self, page: PageRef) -> PageId {
+        self.0.pages.fetch_in_bulk(page, &mut self.0.disk)
     }
 
     /// The size of the items from `first` on and before `end`, in the group's newest tree.

@@ -86,7 +86,6 @@ use items::GroupItems;
 use page_mover::MoverTurn;
 use wal::PendingEntry;
 
-pub use bulk_reads::BulkReader;
 pub use catch_up::CatchUp;
 pub use change_log::ChangeLogReader;
 pub use checkpoint::{Checkpointer, Shares, Tenant};

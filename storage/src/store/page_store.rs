@@ -16,7 +16,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 
-use super::bulk_reads::{BulkReader, BulkReads};
+use super::bulk_reads::BulkReads;
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
 use super::{GroupOrdinal, Groups, PageId, Read, Refused, StoreStats, Work};
@@ -203,13 +203,8 @@ impl PageStore {
     }
 
     /// See [`LongReads::fetch_in_bulk`](crate::store::LongReads::fetch_in_bulk).
-    pub(super) fn fetch_in_bulk(
-        &mut self,
-        page: PageRef,
-        reader: BulkReader,
-        disk: &mut DiskQueue,
-    ) -> PageId {
-        self.prefetch_in_bulk(page, reader, disk);
+    pub(super) fn fetch_in_bulk(&mut self, page: PageRef, disk: &mut DiskQueue) -> PageId {
+        self.prefetch_in_bulk(page, disk);
         match self.cache.expects(&page) && !self.cache.contains(&page) {
             true => PageId(page.id),
             false => self.fetch(page, disk),
@@ -217,18 +212,13 @@ impl PageStore {
     }
 
     /// Like [`PageStore::prefetch`], as a [bulk read](super::bulk_reads).
-    pub(super) fn prefetch_in_bulk(
-        &mut self,
-        page: PageRef,
-        reader: BulkReader,
-        disk: &mut DiskQueue,
-    ) {
+    pub(super) fn prefetch_in_bulk(&mut self, page: PageRef, disk: &mut DiskQueue) {
         if self.is_unreadable(page) {
             return;
         }
         let op = disk.next_op();
         if let ReadStart::Started(read) = self.cache.begin_read(&page, op) {
-            self.bulk_reads.hold(reader, op, read);
+            self.bulk_reads.hold(op, read);
         }
     }
 

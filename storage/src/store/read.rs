@@ -10,7 +10,6 @@ use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Bug};
 
-use super::bulk_reads::BulkReader;
 use super::long_reads::absent_ahead;
 use super::{GroupOrdinal, Store};
 use crate::overlay::KeyHash;
@@ -229,7 +228,7 @@ impl Store {
         // A consumer whose backlog has left the cache must not get slower, or it would never catch up.
         if matches!(end, RangeEnd::Wait(_)) && !descending && is_reserved(&lower) {
             for page in absent_ahead(self, group, (&lower, upper.as_deref())) {
-                self.pages.prefetch_in_bulk(page, BulkReader::Owed, &mut self.disk);
+                self.pages.prefetch_in_bulk(page, &mut self.disk);
             }
         }
         end

@@ -42,7 +42,7 @@ pub mod merge;
 mod open;
 pub mod page;
 mod place;
-mod read_ahead;
+pub(crate) mod read_ahead;
 pub mod verify;
 pub mod walk;
 

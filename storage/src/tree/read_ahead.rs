@@ -19,10 +19,10 @@ use super::page::PageView;
 use super::{PageRef, TreeRef};
 use crate::cache::PageCache;
 
-/// Pages of one level that are requested ahead of the merge, at most.
-const WINDOW_PAGES_MAX: usize = 64;
+/// The page reads in flight that keep a device busy. A merge requests so many pages of one level ahead.
+pub(crate) const WINDOW_PAGES_MAX: usize = 64;
 /// The same while requests read from the device too.
-const YIELDING_PAGES_MAX: usize = 16;
+pub(crate) const YIELDING_PAGES_MAX: usize = 16;
 /// Read-ahead stops after this many cached pages in a row.
 const CACHED_PAGES_MAX: usize = 4 * WINDOW_PAGES_MAX;
 

@@ -14,10 +14,8 @@ use crate::machine::ConnId;
 
 /// The average interval between sends. At this rate they take a few percent of the core.
 const INTERVAL_NANOS: u64 = 250 * Nanos::PER_MICRO;
-/// Sends that are allowed at once after a quiet period.
-const BURST: u64 = 64;
 /// The longest delay. It is short enough for the client to retry while its units are still
-/// reserved.
+/// reserved. A quiet period saves the sends of at most this time.
 const HOLD_NANOS_MAX: u64 = 40 * Nanos::PER_MILLI;
 
 /// A shard's budget for throttling errors.
@@ -41,7 +39,7 @@ impl Pacing {
     /// Returns a connection whose errors may be sent now.
     pub(in crate::shard) fn release(&mut self, now: Nanos) -> Option<ConnId> {
         self.due_at().filter(|at| *at <= now)?;
-        let earliest = Nanos(now.0.saturating_sub(BURST * INTERVAL_NANOS));
+        let earliest = Nanos(now.0.saturating_sub(HOLD_NANOS_MAX));
         self.next_at = self.next_at.clamp(earliest, now) + INTERVAL_NANOS;
         self.held.pop_front().map(|(conn, _)| conn)
     }
@@ -58,7 +56,7 @@ mod tests {
         let released = [0, 10, 40].map(|millis| {
             std::iter::from_fn(|| pacing.release(now + millis * Nanos::PER_MILLI)).count()
         });
-        assert_eq!(released, [65, 40, 895]);
+        assert_eq!(released, [161, 40, 799]);
         assert_eq!(pacing.due_at(), None);
     }
 }

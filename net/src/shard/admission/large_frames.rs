@@ -7,9 +7,9 @@
 //!
 //! A frame is usable only when complete, so a shard that read everything could hold one partial
 //! batch per connection. A frame larger than [`SMALL_BYTES`] therefore reserves memory for its full
-//! size. If it cannot, its connection is paused, and TCP pushes back on the client. Waiting
-//! requests count against the same budget, so frames complete one after another instead of all
-//! being half received.
+//! size. If it cannot, its connection is paused, and TCP pushes back on the client. The budget is
+//! the size of the largest frame. Waiting requests count against it too, so frames complete one
+//! after another instead of all being half received.
 //!
 //! A client treats a node as dead after half a second of silence, and its liveness probe would be
 //! stuck behind the frame. The shard therefore sends keepalives unasked, also to connections that
@@ -29,8 +29,6 @@ use crate::shard::request::Requests;
 
 /// Frames up to this size need no reservation.
 pub(in crate::shard) const SMALL_BYTES: usize = 64 * 1024;
-/// The budget for partly received large frames and for waiting requests.
-const BUDGET_BYTES: usize = FRAME_BYTES_MAX;
 /// The interval between keepalives on a paused connection.
 pub(in crate::shard) const KEEPALIVE_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// A connection that sends nothing for this long loses its reservation to waiting connections.
@@ -42,15 +40,14 @@ pub(in crate::shard) struct FrameMemory {
     taken_bytes: usize,
     held_bytes: usize,
     waiting: VecDeque<ConnId>,
-    keepalive_at: Nanos,
 }
 
 impl FrameMemory {
     /// Reserves memory for a frame if it fits. A single frame always fits while waiting requests
     /// hold at most half the budget.
     fn fits(&mut self, bytes: usize) -> bool {
-        let is_first = self.taken_bytes == 0 && self.held_bytes <= BUDGET_BYTES / 2;
-        let fits = is_first || self.taken_bytes + self.held_bytes + bytes <= BUDGET_BYTES;
+        let is_first = self.taken_bytes == 0 && self.held_bytes <= FRAME_BYTES_MAX / 2;
+        let fits = is_first || self.taken_bytes + self.held_bytes + bytes <= FRAME_BYTES_MAX;
         self.taken_bytes += if fits { bytes } else { 0 };
         fits
     }
@@ -89,15 +86,6 @@ impl FrameMemory {
         }
         None
     }
-
-    /// The queued connections that are due a keepalive.
-    fn keepalives_due(&mut self, now: Nanos) -> Vec<ConnId> {
-        if self.waiting.is_empty() || now < self.keepalive_at {
-            return Vec::new();
-        }
-        self.keepalive_at = now + KEEPALIVE_NANOS;
-        self.waiting.iter().copied().collect()
-    }
 }
 
 impl Requests {
@@ -115,19 +103,13 @@ impl Requests {
     /// and returns when to run again.
     pub(in crate::shard) fn admit_large_frames(&mut self, now: Nanos) -> Option<Nanos> {
         self.connections.resume_large_frames(self.waiting.counts().held_bytes, now);
-        for conn in self.connections.frame_memory().keepalives_due(now) {
-            self.connections.send_keepalive(conn);
-            if let Some(idle) = self.connections.idle_with_reservation(now, IDLE_NANOS) {
-                self.refuse_for_memory(idle);
+        if self.connections.send_keepalives(now) {
+            for _ in 0..self.connections.frame_memory().waiting.len() {
+                let idle = self.connections.idle_with_reservation(now, IDLE_NANOS);
+                idle.into_iter().for_each(|conn| self.refuse_for_memory(conn));
             }
         }
-        let stalled_at = self.connections.send_keepalives_to_stalled(now);
-        let frame_memory = self.connections.frame_memory();
-        (!frame_memory.waiting.is_empty())
-            .then_some(frame_memory.keepalive_at)
-            .into_iter()
-            .chain(stalled_at)
-            .min()
+        self.connections.keepalive_at
     }
 }
 

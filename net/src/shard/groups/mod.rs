@@ -40,7 +40,6 @@ use crate::refusal::Refusal;
 use crate::replication::{MemberState, Replication, ReplicationIdentity, peer_of};
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
-use crate::shard::scheduler::elastic::Guarantee;
 use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_storage::store::Store;
 use locks::LockWaits;
@@ -62,7 +61,6 @@ pub(super) struct Groups {
     pub(super) agenda: Agenda,
     pub(super) watch: watch::Watch,
     pub(super) lock_waits: LockWaits,
-    pub(super) guarantee: Guarantee,
     pub(super) clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
@@ -97,7 +95,6 @@ impl Groups {
             partitions,
             agenda,
             lock_waits,
-            guarantee: Guarantee::default(),
             clock: clock::Timekeeping::default(),
             terms,
             new_children,

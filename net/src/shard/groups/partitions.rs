@@ -103,7 +103,7 @@ impl Groups {
         let is_braked =
             self.queue(group).is_some_and(|it| it.is_braked(self.unix_micros())) && !self.stopping;
         if is_braked {
-            (self.agenda.bottleneck, self.agenda.braked) = (Some(Bottleneck::Index), Some(group));
+            self.agenda.bottleneck = Some((Bottleneck::Index, group));
         }
         is_braked
     }

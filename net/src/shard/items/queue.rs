@@ -11,7 +11,7 @@ use forebay_core::message::{
 };
 use forebay_core::table::{from_json, to_json};
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{BulkReader, GroupOrdinal, LongReads, Read};
+use forebay_storage::store::{GroupOrdinal, LongReads, Read};
 use forebay_storage::tree::PageRef;
 use rkyv::Archived;
 
@@ -269,7 +269,6 @@ pub(super) fn check_key(
 pub(super) fn prefetch<'a>(
     groups: &mut Groups,
     group: GroupOrdinal,
-    reader: BulkReader,
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> Option<PageRef> {
     let mut last = None;
@@ -277,7 +276,7 @@ pub(super) fn prefetch<'a>(
         if check_key(groups, group, key).is_ok()
             && let Read::Wait(page) = groups.store.get(group, key)
         {
-            LongReads(&mut groups.store).fetch_in_bulk(page, reader);
+            LongReads(&mut groups.store).fetch_in_bulk(page);
             last = Some(page);
         }
     }
@@ -358,12 +357,7 @@ fn fetch(
             }
             Ok(_) => break,
             Err(reason) => {
-                prefetch(
-                    groups,
-                    group,
-                    BulkReader::Other,
-                    keys[at + 1..].iter().map(|key| &key[..]),
-                );
+                prefetch(groups, group, keys[at + 1..].iter().map(|key| &key[..]));
                 return if at == 0 { Err(reason) } else { Ok(()) };
             }
         }

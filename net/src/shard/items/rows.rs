@@ -69,7 +69,7 @@ impl Batch<'_> {
             _ => groups.is_overdue(caller),
         };
         let fetch = |groups: &mut Groups, at: usize| {
-            prefetch(groups, group, class.reader(), rows[at..].iter().map(|it| &it.0[..]))
+            prefetch(groups, group, rows[at..].iter().map(|it| &it.0[..]))
         };
         let (mut at, mut result) = (first, Ok(()));
         // Read all missing pages before storing any row. Otherwise the batch would stop at each missing page, and the

@@ -22,7 +22,7 @@ use forebay_core::sweep::{Deferral, Due, Horizon, LARGE_PARTITION_BYTES, Sweeper
 use forebay_core::time::Nanos;
 use forebay_core::trim::{TRIM_BYTES_MAX, Trim};
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{BulkReader, Current, GroupOrdinal, LongReads, RangeEnd, Read, Visit};
+use forebay_storage::store::{Current, GroupOrdinal, LongReads, RangeEnd, Read, Visit};
 
 use super::feed::{NotLogged, STALLED};
 use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, prefetch};
@@ -205,7 +205,7 @@ impl Step<'_> {
                 Ok(stays) => self.sweeper().note_purged(stays),
                 Err(reason) => {
                     let rest = keys[at..].iter().map(Vec::as_slice);
-                    prefetch(self.groups, self.group, BulkReader::Other, rest);
+                    prefetch(self.groups, self.group, rest);
                     return if at == 0 { Err(reason) } else { Ok(()) };
                 }
             }

@@ -35,7 +35,7 @@ const OUTBOXES_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// See [`OUTBOXES_BYTES_MAX`].
 const OUTBOX_PAUSE_BYTES_LOW: usize = 16 * 1024;
 /// Requests in flight at which a connection is paused.
-const UNANSWERED_PAUSE: u32 = 4096;
+pub(super) const UNANSWERED_PAUSE: u32 = 4096;
 /// Stalled writes at which a connection is paused.
 const STALLED_PAUSE: u32 = 64;
 
@@ -106,10 +106,10 @@ pub(in crate::shard) struct Connections {
     clients: Clients<Connection>,
     frame_memory: FrameMemory,
     pacing: Pacing,
-    /// A connection may be paused because its writes are stalled.
-    has_stalled: bool,
+    /// A connection may be paused because its writes are stalled, or its frame waits for memory.
+    has_paused: bool,
     /// When such connections get their next keepalive.
-    keepalive_at: Option<Nanos>,
+    pub(in crate::shard) keepalive_at: Option<Nanos>,
 }
 
 impl Deref for Connections {
@@ -218,7 +218,7 @@ impl Connections {
             connection.reserved_bytes = frame_bytes;
             return true;
         }
-        connection.wants_bytes = frame_bytes;
+        (connection.wants_bytes, self.has_paused) = (frame_bytes, true);
         self.clients.pause(conn);
         has_memory
     }
@@ -283,7 +283,7 @@ impl Connections {
             connection.stalled += 1;
             connection.may_stall_more =
                 connection.is_router || connection.has_several_tables && !is_crowded;
-            self.has_stalled |= connection.stalled > STALLED_PAUSE;
+            self.has_paused |= connection.stalled > STALLED_PAUSE;
         }
     }
 
@@ -352,7 +352,7 @@ impl Connections {
 
     /// Sends a keepalive. It is an error frame, because released load generators treat other kinds
     /// of message as corruption.
-    pub(in crate::shard) fn send_keepalive(&mut self, conn: ConnId) {
+    fn send_keepalive(&mut self, conn: ConnId) {
         let (code, message) =
             (ErrorCode::Overloaded as u16, "requests are waiting for memory or WAL space");
         let reply = ErrorReply { code, retry_after_micros: 0, message, item: None };
@@ -360,23 +360,24 @@ impl Connections {
         self.reply(conn, SIGN_OF_LIFE, &reply);
     }
 
-    /// Sends periodic keepalives to connections that are paused by stalled writes. Returns when
-    /// the next one is due.
-    pub(in crate::shard) fn send_keepalives_to_stalled(&mut self, now: Nanos) -> Option<Nanos> {
-        if self.has_stalled && now >= *self.keepalive_at.get_or_insert(now + KEEPALIVE_NANOS) {
-            self.has_stalled = false;
-            for slot in 0..self.clients.slots() {
-                let conn = self.clients.at(slot);
-                if let Some(kept) = self.clients.kept_mut(conn)
-                    && kept.stalled > STALLED_PAUSE / 2
-                {
-                    (kept.heard_at, self.has_stalled) = (now, true);
-                    self.send_keepalive(conn);
-                }
-            }
-            self.keepalive_at = self.has_stalled.then_some(now + KEEPALIVE_NANOS);
+    /// Sends periodic keepalives to the connections that are paused by stalled writes or for memory. Returns whether
+    /// they were due.
+    pub(in crate::shard) fn send_keepalives(&mut self, now: Nanos) -> bool {
+        if !self.has_paused || now < *self.keepalive_at.get_or_insert(now + KEEPALIVE_NANOS) {
+            return false;
         }
-        self.keepalive_at
+        self.has_paused = false;
+        for slot in 0..self.clients.slots() {
+            let conn = self.clients.at(slot);
+            if let Some(kept) = self.clients.kept_mut(conn)
+                && (kept.stalled > STALLED_PAUSE / 2 || kept.wants_bytes > 0)
+            {
+                (kept.heard_at, self.has_paused) = (now, true);
+                self.send_keepalive(conn);
+            }
+        }
+        self.keepalive_at = self.has_paused.then_some(now + KEEPALIVE_NANOS);
+        true
     }
 
     /// Queues a pre-serialized response.
@@ -417,7 +418,7 @@ mod tests {
         assert_eq!(connections.idle_with_reservation(at(13), IDLE_NANOS), Some(conn));
         // Its earlier writes wait for the store.
         (0..=STALLED_PAUSE).for_each(|_| connections.stalled(conn, false));
-        (11..=20).for_each(|second| _ = connections.send_keepalives_to_stalled(at(second)));
+        (11..=20).for_each(|second| _ = connections.send_keepalives(at(second)));
         connections.unstall_all();
         assert_eq!(connections.idle_with_reservation(at(22), IDLE_NANOS), None);
         assert_eq!(connections.idle_with_reservation(at(23), IDLE_NANOS), Some(conn));

@@ -29,7 +29,7 @@ use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
 use super::caller::Mode;
-use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
+use super::waiting::{HELD_BYTES_MAX, IN_FLIGHT_MAX};
 use super::waiting::{Request, Wait};
 use crate::audit::Sender;
 use crate::frame::{Arrival, Frame};
@@ -404,7 +404,7 @@ impl Shard {
                 _ => self.groups.not_started(),
             });
         }
-        if self.requests.waiting.counts().chosen >= CHOSEN_MAX {
+        if self.requests.waiting.counts().chosen >= IN_FLIGHT_MAX {
             return Err(Refusal::constant(ErrorCode::Overloaded, "too many writes in flight")
                 .retry_after(10 * Nanos::PER_MILLI));
         }

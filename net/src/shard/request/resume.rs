@@ -22,6 +22,7 @@ use forebay_core::retry::Stamp;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, LongReads};
 
+use super::connections::UNANSWERED_PAUSE;
 use super::dispatch::{Outcome, Payload, Progress, is_read};
 use super::waiting::{Request, Then, Wait};
 use crate::partition::Mark;
@@ -39,9 +40,6 @@ const QUEUES_CHECK_NANOS: u64 = Nanos::PER_SECOND / 4;
 /// this limit, many Scans that share a shard's CPU would all time out, and none would finish. The limit is below the
 /// 2.5 s after which the Rust client repeats a read. For clients of the DynamoDB API, a router joins the short pages.
 const PAGE_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
-/// The most reads that may wait for space in their connections' outboxes. Further reads are rejected, because a
-/// connection with thousands of unanswered requests would stay paused forever.
-const DEFERRED_MAX: usize = 1_024;
 
 fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
     Refusal::constant(ErrorCode::Overloaded, words).retry_after(retry_millis * Nanos::PER_MILLI)
@@ -77,8 +75,7 @@ impl Shard {
                     store.pages.put_requests_first(self.groups.now);
                     store.fetch(page)
                 } else {
-                    let reader = Class::of(caller.kind, payload.bytes()).reader();
-                    LongReads(store).fetch_in_bulk(page, reader)
+                    LongReads(store).fetch_in_bulk(page)
                 };
                 return self.suspend(Wait::Page(page), caller, payload, progress);
             }
@@ -113,7 +110,7 @@ impl Shard {
         match wait {
             Wait::Space => {
                 wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
-                bottleneck = self.groups.agenda.bottleneck.take();
+                bottleneck = self.groups.agenda.bottleneck.take().map(|(it, _)| it);
             }
             Wait::Share(Lane { class: Class::Client | Class::Read, .. }) => {
                 bottleneck = Some(Bottleneck::Cpu)
@@ -379,13 +376,10 @@ impl Shard {
                 self.end_read(caller, Payload::Copied(payload), progress);
                 continue;
             }
-            let before = self.items.metering.admission.served_halves();
             // Call `dispatch` instead of `run`. `run` could queue a write behind the writes that wait for space, and
             // the write would lose its chance to use this turn's CPU budget.
             let outcome = self.dispatch(caller, &payload, progress);
             self.apply_outcome(caller, Payload::Copied(payload), outcome);
-            let halves = self.items.metering.admission.served_halves() - before;
-            self.charge_slice(caller, halves);
         }
         self.requests.waiting.rotate_turns();
         self.items.budget.renew();
@@ -394,8 +388,9 @@ impl Shard {
     /// Ends a read early, and responds with what it has gathered so far. A read that has gathered nothing waits
     /// instead, if possible, until its client reads responses again.
     fn end_read(&mut self, caller: Caller, payload: Payload<'_>, progress: Option<Box<Progress>>) {
+        // A connection with thousands of unanswered requests would stay paused forever.
         let may_wait = self.requests.connections.kept(caller.conn).is_some()
-            && self.requests.waiting.counts().outbox < DEFERRED_MAX;
+            && self.requests.waiting.counts().outbox < UNANSWERED_PAUSE as usize / 4;
         if may_wait && !self.groups.stopping && !progress.as_deref().is_some_and(Progress::has_read)
         {
             if self.requests.connections.is_router(caller.conn) {

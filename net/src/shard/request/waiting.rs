@@ -36,15 +36,11 @@ use crate::shard::scheduler::{Class, Lane};
 
 /// The most requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
-/// The most requests that may wait in the scheduler's queues for their table's share of the CPU, or of a connection to
-/// a router (`Wait::Share`).
-const SHARING_MAX: usize = 32_768;
-/// The most requests that may wait for splits to finish.
-const FENCED_MAX: usize = 2_048;
-/// The most bytes of requests that may wait for splits to finish.
-const FENCED_BYTES_MAX: usize = 8 << 20;
-/// The most responses that may wait for their log entries to be chosen. At this number, the shard rejects new requests.
-pub(super) const CHOSEN_MAX: usize = 65_536;
+/// The most requests that may wait for their table's share of the CPU or of a router's connection (`Wait::Share`), and
+/// the most responses that may wait for their log entries to be chosen. Beyond that, the shard rejects new requests.
+pub(super) const IN_FLIGHT_MAX: usize = 65_536;
+/// Requests that wait for splits to finish have their own limits: this part of the general ones.
+const FENCED_PART: usize = 4;
 /// The most bytes of payloads and partial responses that waiting requests may hold, over all connections. Together with
 /// unsent responses, this is most of a shard's fixed memory.
 pub(super) const HELD_BYTES_MAX: usize = 32 << 20;
@@ -359,13 +355,14 @@ impl Waiting {
     pub(super) fn can_queue(&self, wait: Wait, bytes: usize) -> bool {
         let counts = &self.counts;
         match wait {
-            Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
+            Wait::Share(_) => counts.share < IN_FLIGHT_MAX && self.may_stall(),
             Wait::Page(_) | Wait::Space | Wait::Stalled(_) => self.may_stall(),
             Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Turn(_) => counts.turn < STALLED_MAX && counts.held_bytes < HELD_BYTES_MAX,
             Wait::Queues => counts.queues < STALLED_MAX,
             Wait::Fence(_) => {
-                counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX
+                counts.fence < STALLED_MAX / FENCED_PART
+                    && counts.fence_bytes + bytes <= HELD_BYTES_MAX / FENCED_PART
             }
             // These kinds of wait need no limit here, because the shard stops taking new requests before their queues
             // grow too large.
@@ -578,7 +575,7 @@ mod tests {
         }
         assert!(waiting.can_queue(STALLED, 100));
         assert_eq!(waiting.counts().held_bytes, 0);
-        assert_eq!(waiting.drain().count(), FENCED_MAX);
+        assert_eq!(waiting.drain().count(), STALLED_MAX / FENCED_PART);
         assert!(waiting.is_drained() && waiting.pop(fence).is_none());
     }
 }

@@ -150,19 +150,16 @@ pub(in crate::shard) struct Controller<T> {
 
 impl<T> Default for Controller<T> {
     fn default() -> Controller<T> {
-        let target_nanos = u64::from(TARGET_MILLIS) * Nanos::PER_MILLI;
-        let (is_shared, lanes, loads, ready, clocks, began_cost, passed_cost, is_behind) =
-            Default::default();
         Controller {
-            target_nanos,
-            is_shared,
-            lanes,
-            loads,
-            ready,
-            clocks,
-            began_cost,
-            passed_cost,
-            is_behind,
+            target_nanos: u64::from(TARGET_MILLIS) * Nanos::PER_MILLI,
+            is_shared: false,
+            lanes: BTreeMap::new(),
+            loads: IdMap::default(),
+            ready: BinaryHeap::new(),
+            clocks: [0; 3],
+            began_cost: 0,
+            passed_cost: 0,
+            is_behind: false,
         }
     }
 }
@@ -294,19 +291,12 @@ impl<T> Controller<T> {
     /// Queues a request by its age. `bottleneck` is that of a new lane.
     pub(super) fn push(&mut self, lane: Lane, entry: Entry<T>, bottleneck: Option<Bottleneck>) {
         self.count(lane, &entry);
-        let (entries, passed, virtual_time) = Default::default();
-        let queue = self.lanes.entry(lane).or_insert(Queue {
-            since: entry.since,
-            entries,
-            passed,
-            virtual_time,
-            bottleneck,
-        });
-        match queue.entries.back().is_some_and(|last| last.since > entry.since) {
-            true => queue
-                .entries
-                .insert(queue.entries.partition_point(|it| it.since <= entry.since), entry),
-            false => queue.entries.push_back(entry),
+        let (since, (entries, passed, virtual_time)) = (entry.since, Default::default());
+        let new = Queue { since, entries, passed, virtual_time, bottleneck };
+        let entries = &mut self.lanes.entry(lane).or_insert(new).entries;
+        match entries.back().is_some_and(|last| last.since > since) {
+            true => entries.insert(entries.partition_point(|it| it.since <= since), entry),
+            false => entries.push_back(entry),
         }
     }
 
@@ -329,7 +319,7 @@ impl<T> Controller<T> {
     }
 
     /// Removes the next request to run, or ends the pass. The caller then reports the request as
-    /// [served](Controller::served), [held](Controller::held) or [passed over](Controller::passed_over).
+    /// [served](Controller::served), or [puts it back](Controller::put_back).
     pub(super) fn next(
         &mut self,
         started: Started,
@@ -385,31 +375,16 @@ impl<T> Controller<T> {
         self.ready.push(Reverse((rank, queue.virtual_time, lane)));
     }
 
-    /// The request has found no space after all. Its lane waits for the next pass.
-    pub(super) fn held(&mut self, lane: Lane, entry: Entry<T>, bottleneck: Bottleneck) {
-        self.count(lane, &entry);
-        let queue = self.lanes.get_mut(&lane).expect("lanes outlast a pass");
-        queue.entries.push_front(entry);
-        queue.bottleneck = Some(bottleneck);
-    }
-
-    /// The request waits for its own group. It keeps its position, but does not block those behind it.
-    pub(super) fn passed_over(
-        &mut self,
-        lane: Lane,
-        entry: Entry<T>,
-        bottleneck: Option<Bottleneck>,
-    ) {
+    /// The request has found no space after all, and keeps its position. Only a follower stops the whole lane for this
+    /// pass: anything else may concern just the request's group or size.
+    pub(super) fn put_back(&mut self, lane: Lane, entry: Entry<T>, bottleneck: Option<Bottleneck>) {
         self.count(lane, &entry);
         let queue = self.lanes.get_mut(&lane).expect("lanes outlast a pass");
         queue.passed.push(entry);
         queue.bottleneck = bottleneck;
-        self.ready.push(Reverse((lane.class.rank(), queue.virtual_time, lane)));
-    }
-
-    /// Counts work that a request of the lane has done outside a pass, such as a later slice.
-    pub(super) fn charge(&mut self, lane: Lane, cost: u64) {
-        self.lanes.entry(lane).and_modify(|it| it.virtual_time += cost);
+        if bottleneck != Some(Bottleneck::Follower) {
+            self.ready.push(Reverse((lane.class.rank(), queue.virtual_time, lane)));
+        }
     }
 
     /// Renews the turn's budget. Returns whether a lane waits for the CPU.

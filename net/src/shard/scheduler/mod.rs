@@ -15,7 +15,6 @@
 //! |---|---|
 //! | [`controller`] | the state machine that orders the waiting requests, and decides which writes to refuse |
 //! | [`run`] | connects the controller to the shard: queues requests, and runs or refuses them as it decides |
-//! | [`elastic`] | limits background writes to the shard's spare capacity, plus a guaranteed minimum |
 //!
 //! The scheduler does not handle the entries that followers append, the system group's writes, or the deletion of
 //! delivered records from change logs.
@@ -24,7 +23,6 @@
 //! therefore safely repeat a refused write.
 
 pub(super) mod controller;
-pub(super) mod elastic;
 pub(super) mod run;
 
 use forebay_core::ids::GroupId;
@@ -33,7 +31,7 @@ use forebay_core::message::{
     ArchivedChangeRequest, ArchivedFeedRequest, ArchivedGlobalRequest, ArchivedPartitionRequest,
     Kind,
 };
-use forebay_storage::store::{BulkReader, Tenant};
+use forebay_storage::store::Tenant;
 
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -98,11 +96,6 @@ impl Class {
 
     fn is_for_clients(self) -> bool {
         !matches!(self, Class::Owed | Class::Elastic)
-    }
-
-    /// The priority of this class's page reads.
-    pub(super) fn reader(self) -> BulkReader {
-        if self == Class::Owed { BulkReader::Owed } else { BulkReader::Other }
     }
 
     pub(super) fn of_service(request: &ArchivedPartitionRequest) -> Class {

@@ -19,6 +19,8 @@ use crate::shard::{Caller, Shard};
 
 /// How often a lane looks for slack or for a brake's release, if nothing else causes a turn.
 const LOOK_NANOS: u64 = 2 * Nanos::PER_MILLI;
+/// The wait after which a service's request is overdue. It is well within the service's timeout.
+const PATIENCE_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
 /// A request in a lane.
 #[derive(Debug)]
@@ -31,6 +33,16 @@ pub(in crate::shard) struct Queued {
 }
 
 impl Groups {
+    /// Whether [elastic work](Class::Elastic) may write so many bytes now.
+    pub(in crate::shard) fn admits_elastic(&mut self, bytes: usize) -> bool {
+        self.replication.as_deref_mut().is_none_or(|it| it.admits_elastic(&self.store, bytes))
+    }
+
+    /// Whether a service's request has waited so long that it must make progress, or report the progress so far.
+    pub(in crate::shard) fn is_overdue(&self, caller: Caller) -> bool {
+        self.now.since(caller.arrived_at) >= PATIENCE_NANOS || self.stopping
+    }
+
     /// The resource that has no space for any of the lane's writes.
     fn exhausted_for(&self, lane: Lane) -> Option<Bottleneck> {
         let is_held = self.replication.as_deref().is_some_and(Replication::holds_writes);
@@ -241,7 +253,7 @@ impl Shard {
                     return self.requests.controller.served(lane, cost);
                 }
             };
-        let bottleneck = self.groups.agenda.bottleneck.take();
+        let (bottleneck, group) = self.groups.agenda.bottleneck.take().unzip();
         if bottleneck.is_none() {
             self.requests.untime(&mut caller);
         }
@@ -251,17 +263,8 @@ impl Shard {
         let mut entry = self
             .requests
             .entry(Wait::Stalled(lane), Request { caller, then: Then::Run(payload, progress) });
-        match bottleneck {
-            // The store may lack space for this group or this size only. The lane's supply covers any other lack.
-            None | Some(Bottleneck::Checkpoint) => {
-                self.requests.controller.passed_over(lane, entry, bottleneck)
-            }
-            Some(Bottleneck::Index) => {
-                entry.request.braked = self.groups.agenda.braked;
-                self.requests.controller.passed_over(lane, entry, bottleneck)
-            }
-            Some(bottleneck) => self.requests.controller.held(lane, entry, bottleneck),
-        }
+        entry.request.braked = group.filter(|_| bottleneck == Some(Bottleneck::Index));
+        self.requests.controller.put_back(lane, entry, bottleneck);
     }
 
     /// Serves the lanes if it is their turn to go before the entries that followers here have buffered.
@@ -271,14 +274,6 @@ impl Shard {
         self.serve_lanes();
         let replication = self.groups.replication.as_deref_mut().expect("it was just found");
         replication.members.count_gone_first(replication.proposed_bytes() - before_bytes);
-    }
-
-    /// Counts a later slice of a request against its table's share.
-    pub(in crate::shard) fn charge_slice(&mut self, caller: Caller, halves: u64) {
-        let class = if is_read(caller.kind) { Class::Read } else { Class::Client };
-        self.requests
-            .controller
-            .charge(Lane { tenant: self.groups.tables.tenant(caller.table), class }, halves);
     }
 
     /// When the lanes need a turn although nothing arrives.

@@ -145,8 +145,9 @@ fn the_cluster_keeps_serving_when_the_devices_are_the_limit() {
     judge(DEVICE, &[]);
 }
 
-/// The neighbour's p99 is not met. When calm, its requests hardly wait for the slow device. Under overload, that device
-/// is always busy, and a single page write takes it 12 ms, which is several times the calm p99.
+/// The neighbour's p99 is not met. Over 1 % of its Gets read a page, because checkpoints rewrite its leaves, and all of
+/// its Puts wait for WALs. Under overload, the devices always have two page writes in flight, which those operations
+/// cannot overtake. Each takes the slow device 12 ms, so even one would exceed three times the calm p99 of a Get.
 #[test]
 fn the_cluster_keeps_serving_when_a_follower_is_the_limit() {
     judge(FOLLOWER, &["neighbour"]);

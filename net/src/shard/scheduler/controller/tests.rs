@@ -129,7 +129,7 @@ impl Model {
                     self.controller.end(table, false, self.now);
                     entry.request.is_timed = false;
                 }
-                self.controller.passed_over(lane, entry, None);
+                self.controller.put_back(lane, entry, None);
             } else {
                 space -= 1;
                 self.proposed.push_back(entry.request);
@@ -207,4 +207,71 @@ fn writes_that_return_from_page_reads_do_not_block_the_unstarted_ones_before_the
         controller.end_turn(0);
     }
     assert!(controller.is_idle() && controller.has_ended_all());
+}
+
+/// Queues so many timed writes of one table, which have all arrived at time 0.
+fn lane_of(writes: u32) -> (Controller<u32>, Lane) {
+    let (mut controller, since) = (Controller::default(), Nanos(0));
+    let lane = Lane { tenant: Tenant(1), class: Class::Client };
+    for request in 0..writes {
+        controller.admit(1, since, since).unwrap();
+        controller.push(lane, Entry { since, unstarted: Some(1), resumed: None, request }, None);
+    }
+    (controller, lane)
+}
+
+#[test]
+fn more_writes_start_if_they_spend_their_time_on_the_wire() {
+    let counts = [0, 100].map(|millis| {
+        let (mut controller, lane) = lane_of(400);
+        // The table completes 300 writes a second.
+        let load = controller.loads.get_mut(&1).unwrap();
+        (load.completed, load.nanos) = (300.0, Nanos::PER_SECOND as f64);
+        let started =
+            Started { bottleneck: Bottleneck::Follower, transit_nanos: millis * Nanos::PER_MILLI };
+        controller.begin_pass();
+        let serve = || {
+            controller.next(started, |_, _| Supply::Available).map(|_| controller.served(lane, 1))
+        };
+        std::iter::from_fn(serve).count()
+    });
+    assert!(counts[0].abs_diff(50) <= 1 && counts[1].abs_diff(80) <= 1, "{counts:?}");
+}
+
+#[test]
+fn a_pass_skips_braked_writes_and_goes_on_after_a_stalled_one_unless_a_follower_has_stalled_it() {
+    let (mut controller, lane) = lane_of(5);
+    let started = Started { bottleneck: Bottleneck::Follower, transit_nanos: 0 };
+    let supply = |_, request: &u32| if *request == 0 { Supply::Braked } else { Supply::Available };
+    let mut tried = Vec::new();
+    controller.begin_pass();
+    while let Some((_, entry)) = controller.next(started, supply) {
+        tried.push(entry.request);
+        let bottleneck =
+            if entry.request < 3 { Bottleneck::Checkpoint } else { Bottleneck::Follower };
+        controller.put_back(lane, entry, Some(bottleneck));
+    }
+    assert_eq!(tried, [1, 2, 3]);
+    assert_eq!(Vec::from_iter(controller.drain()), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn an_arriving_write_waits_once_more_than_a_loaders_writes_have_started_and_are_slow() {
+    let (mut controller, now) = (Controller::<()>::default(), Nanos(0));
+    let waits = (0..1_000).position(|_| controller.admit(1, now, now).unwrap());
+    assert_eq!(waits, Some(LOADER_WRITES as usize));
+}
+
+#[test]
+fn a_write_that_has_only_read_a_page_is_refused_after_the_whole_target_time() {
+    let (mut controller, since) = (Controller::default(), Nanos(0));
+    let lane = Lane { tenant: Tenant(1), class: Class::Client };
+    for request in 0..300 {
+        controller.admit(1, since, since).unwrap();
+        let entry = Entry { since, unstarted: None, resumed: Some(1), request };
+        controller.push(lane, entry, Some(Bottleneck::Checkpoint));
+    }
+    let expired = [499, 501]
+        .map(|millis| controller.expire(since + millis * Nanos::PER_MILLI, |it| *it < 100).len());
+    assert_eq!(expired, [0, 100]);
 }
