@@ -139,7 +139,7 @@ impl Bench {
 
 #[test]
 fn latency_stays_flat_through_a_backfill_and_overload() {
-    let seed = std::env::var("FOREBAY_OVERLOAD_SEED").map_or(1, |it| it.parse().unwrap());
+    let seed = std::env::var("FOREBAY_OVERLOAD_SEED").map_or(13, |it| it.parse().unwrap());
     let (mut bench, mut findings) = (Bench::start(seed, Site::FREE), Findings::default());
     bench.populate();
     bench.backfill(&mut findings);
