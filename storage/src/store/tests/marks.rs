@@ -178,7 +178,8 @@ fn members_whose_log_has_lost_its_end_are_lost_with_it() {
     let (config, earlier) = (three.config, mark(&three));
     let is_marked = (0..5_000).any(|_| {
         three.run(1, false);
-        mark(&three) > earlier
+        // The crash could lose a mark that is still being written.
+        mark(&three) > earlier && three.nodes[1].disk.in_flight().len() == 0
     });
     assert!(is_marked);
     let node = &three.nodes[1];
