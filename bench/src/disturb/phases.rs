@@ -21,7 +21,7 @@ const RESTORED: &str = "restored";
 const SECOND_INDEX: &str = "by-field2";
 /// A shorter window has too few operations for a p99. `--duration` can lower this.
 const WINDOW_SECONDS_MIN: u64 = 5;
-/// A shard with writes begins a checkpoint at least every 30 s.
+/// A shard that has dropped a replica begins a checkpoint within 30 s.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(40);
 /// The tables that `many-tables` creates in its window, one after the other.
 const MEASURED_TABLES: u32 = 50;

@@ -257,7 +257,7 @@ impl Engine for Forebay {
     fn settings(&self) -> String {
         format!(
             "each write durable in the log (O_DIRECT, RWF_DSYNC) before it is acknowledged, pages and \
-             superblock flushed by checkpoints (here at most {} ms apart, a node's may be 30 s); all \
+             superblock flushed by checkpoints (here at most {} ms apart, a node's may be 240 s); all \
              else as in a node of one shard with this cache as its memory: {} MiB of it for new \
              writes (the overlay), a log of {} MiB (twice that, 256 MiB to 4 GiB), written once \
              before the start and kept",

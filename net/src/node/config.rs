@@ -24,6 +24,7 @@ use forebay_storage::log::{
     IN_FLIGHT_MAX, LogConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN,
 };
 use forebay_storage::overlay;
+use forebay_storage::store::CHECKPOINT_INTERVAL_NANOS;
 
 use crate::replication::{DEAD_AFTER_NANOS, SnapshotSettings};
 use crate::tls::TlsFiles;
@@ -94,7 +95,7 @@ impl Default for CheckpointPacing {
     fn default() -> CheckpointPacing {
         CheckpointPacing {
             enabled: true,
-            interval_seconds: 30,
+            interval_seconds: (CHECKPOINT_INTERVAL_NANOS / Nanos::PER_SECOND) as u32,
             log_fill_percent: 50,
             overlay_fill_percent: 75,
             slice_microseconds: 200,
@@ -117,7 +118,7 @@ const SCRUB_SECONDS: u32 = 14 * 86_400;
 /// A year: less often finds damage after the other copies are gone.
 const SCRUB_SECONDS_MAX: u32 = 366 * 86_400;
 
-/// Twice the time between checkpoints, of which a comparison takes one.
+/// A comparison of a group that is written to also waits for the next checkpoint.
 const COMPARE_SECONDS: u32 = 60;
 
 /// DynamoDB's: a member that is replaced has its copy within minutes, and a table's load is spread over shards.

@@ -33,7 +33,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{DigestMessage, DigestStep, Route};
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::time::Nanos;
-use forebay_storage::store::{DigestAt, GroupOrdinal, Store};
+use forebay_storage::store::{CHECKPOINT_INTERVAL_NANOS, DigestAt, GroupOrdinal, Store};
 
 use super::Event;
 use super::member::Members;
@@ -50,8 +50,8 @@ const BEGUN_MAX: usize = 16;
 const ROUNDS_MAX: usize = 64;
 /// Between two requests to a member that has not responded.
 const ASK_AGAIN_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// The timeout for a digest. It exceeds the default checkpoint interval.
-const ROUND_NANOS_MAX: u64 = 300 * Nanos::PER_SECOND;
+/// The timeout for a digest. It covers the rest of one checkpoint, the default interval, and the next checkpoint.
+const ROUND_NANOS_MAX: u64 = CHECKPOINT_INTERVAL_NANOS + 60 * Nanos::PER_SECOND;
 /// From a comparison that came to nothing, or was not decided, to the next of the group.
 const AGAIN_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
@@ -63,7 +63,7 @@ pub struct CompareSettings {
 }
 
 impl CompareSettings {
-    /// Twice as long as checkpoints are apart.
+    /// At most once a minute.
     pub const DEFAULT: CompareSettings =
         CompareSettings { period_nanos: Some(60 * Nanos::PER_SECOND) };
 }

@@ -1,7 +1,8 @@
 //! The hole puncher: returns free space that stayed unused for a period to the file system.
 //!
-//! It measures the minimum of spare space over the period, so a busy store keeps what its merges need. If much
-//! of that space lies between pages, it starts the [page mover](super::page_mover).
+//! It measures the minimum of spare space over the period, so a busy store keeps what its merges need. Checkpoints
+//! may be further apart than a period, so what the writes until the next one will need is not spare either. If much
+//! of the spare space lies between pages, it starts the [page mover](super::page_mover).
 //!
 //! Invariant: a hole is punched only when both superblocks record it.
 
@@ -11,10 +12,10 @@ use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
 use super::page_mover::PageMover;
-use super::{Checkpointer, PageStore, Work};
+use super::{Checkpointer, Memtable, PageStore, Work};
 use crate::block::{BLOCK_BYTES, DiskError};
 
-/// A node's period, which is longer than the default checkpoint interval.
+/// A node's period.
 pub const UNUSED_NANOS: u64 = 45 * Nanos::PER_SECOND;
 /// Kept for the next writes: this part of the trees, twice what the file grows by at a time; or a generation.
 const KEPT_PART: u64 = 8;
@@ -67,11 +68,13 @@ impl HolePuncher {
     }
 
     /// Does one turn's work. `needed` is the number of free blocks that merges and the next writes may take.
+    #[expect(clippy::too_many_arguments, reason = "names each part that it uses")]
     pub(super) fn step(
         &mut self,
         needed: u64,
         now: Nanos,
         work: &mut Work,
+        memtable: &Memtable,
         pages: &mut PageStore,
         checkpointer: &mut Checkpointer,
         disk: &mut DiskQueue,
@@ -86,7 +89,8 @@ impl HolePuncher {
         }
         let generation = self.generation_bytes.min(KEPT_GENERATION_BYTES_MAX);
         let kept = (pages.space().live_blocks() / KEPT_PART).max((generation / BLOCK_BYTES) as u64);
-        let spare = pages.space().free_blocks().saturating_sub(needed + kept);
+        let expected = checkpointer.expected_blocks(period_nanos, now, memtable, pages);
+        let spare = pages.space().free_blocks().saturating_sub(needed + expected + kept);
         let (ends_at, least) = self.period.get_or_insert((now + period_nanos, spare));
         *least = spare.min(*least);
         if now < *ends_at {
@@ -103,7 +107,7 @@ impl HolePuncher {
         work.run_again = true;
         if pages.space().free_blocks() >= needed && pages.space().has_unpunched() {
             self.marked = Some((pages.space().building(), now));
-        } else if pages.space().reclaimable_blocks() > kept
+        } else if pages.space().reclaimable_blocks() > kept + expected
             && checkpointer.is_idle()
             && now.since(checkpointer.schedule.finished_at()) >= period_nanos
         {

@@ -154,6 +154,7 @@ impl Store {
         let state = self.groups.get_mut(group);
         state.drop_chosen = true;
         state.changed = true;
+        self.checkpointer.schedule.is_awaited = true;
     }
 
     /// Drops a lost member's state. Returns false if it is gone already.

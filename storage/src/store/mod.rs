@@ -115,6 +115,10 @@ pub use wal::{Ticket, Wal};
 pub use wal_reader::{PastEntries, WalReader};
 pub use write::{AcceptedEntry, MemberDescriptor};
 
+/// The default for the longest time between two checkpoints. It only bounds the replay after a crash. The volume of
+/// writes starts a busy shard's checkpoints, because the more changes share a page, the less each of them writes.
+pub const CHECKPOINT_INTERVAL_NANOS: u64 = 240 * Nanos::PER_SECOND;
+
 /// The memory and WAL sizes of one shard's store, and the timing of its checkpoints.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
@@ -160,7 +164,7 @@ impl StoreConfig {
             log,
             overlay_generation_bytes: 8 << 20,
             cache_bytes: 64 << 20,
-            checkpoint_interval_nanos: 30 * Nanos::PER_SECOND,
+            checkpoint_interval_nanos: CHECKPOINT_INTERVAL_NANOS,
             overlay_fill_percent: 50,
             log_fill_percent: 50,
             checkpoints_off: false,
@@ -508,7 +512,7 @@ impl Store {
         let install_blocks = receiver.blocks_wanted();
         let needed =
             checkpointer.reservation.grow_ahead(install_blocks, now, work, memtable, pages, disk);
-        holes.step(needed, now, work, pages, checkpointer, disk);
+        holes.step(needed, now, work, memtable, pages, checkpointer, disk);
         let (checkpointer, context) = self.checkpoint_parts();
         if checkpointer.is_idle() && checkpointer.is_due(now, work, context) {
             // The checkpoint must contain the effect of every WAL record that is durable when the checkpoint begins. So

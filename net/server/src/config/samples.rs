@@ -76,7 +76,7 @@ memory = "auto"
 # registered_bytes = "2MiB"
 
 # A checkpoint starts after this time, or when the WAL or the overlay is this full.
-# checkpoint_seconds = 30
+# checkpoint_seconds = 240
 # checkpoint_log_fill_percent = 50
 # checkpoint_overlay_fill_percent = 75
 

@@ -166,7 +166,7 @@ impl Checkpointer {
         let routine_at = (changed && !config.checkpoints_off).then(|| {
             let is_full = is_saturated
                 || schedule::is_filling(config, superblock, pacing.deletes_used, wal, memtable);
-            if is_full { now } else { finished_at + config.checkpoint_interval_nanos }
+            if is_full { now } else { schedule.timer_at(config) }
         });
         schedule.decide(is_needed, routine_at, now, work)
     }
@@ -184,7 +184,7 @@ impl Checkpointer {
             pages.space_mut().freeze_aside(memtable.staged().runs());
             pages.space_mut().freeze_wide_writes(memtable.unapplied_entries() as u64);
             pages.clear_run_refused();
-            self.schedule.freeze();
+            self.schedule.freeze(receiver.is_ready());
             (self.pacing.trimmed_bytes, self.pacing.deletes_used) = (0, 0.0);
             self.merger.freeze(visible_keys, groups);
             self.committer.freeze_history(groups, wal);
@@ -346,6 +346,22 @@ impl Checkpointer {
 
     pub(super) fn are_writes_pressed(&self, wal: &Wal, memtable: &Memtable) -> bool {
         self.pacing.are_writes_pressed(self.progress(), wal, memtable)
+    }
+
+    /// The blocks that the writes until the timer's checkpoint will reserve, at their rate since the last checkpoint.
+    /// That rate is averaged over at least `nanos_min`.
+    pub(super) fn expected_blocks(
+        &self,
+        nanos_min: u64,
+        now: Nanos,
+        memtable: &Memtable,
+        pages: &PageStore,
+    ) -> u64 {
+        let nanos = now.since(self.schedule.finished_at).max(nanos_min);
+        let left_nanos = self.config.checkpoint_interval_nanos.saturating_sub(nanos);
+        // The overlay may fill before the timer ends.
+        let growth = (left_nanos as f64 / nanos as f64).min(1.0 / memtable.overlay().fill().active);
+        (2.0 * reservation::active_blocks_max(memtable, pages) as f64 * growth) as u64
     }
 
     /// A split was applied: a checkpoint must give each half a tree of its own.

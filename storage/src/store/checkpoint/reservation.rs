@@ -349,7 +349,7 @@ pub(super) fn active_single_bytes(memtable: &Memtable, pages: &PageStore) -> u64
 }
 
 /// Blocks that the active generation's merge may take.
-fn active_blocks_max(memtable: &Memtable, pages: &PageStore) -> u64 {
+pub(super) fn active_blocks_max(memtable: &Memtable, pages: &PageStore) -> u64 {
     let entries = memtable.overlay().active_entries() as u64;
     blocks_max(entries, active_single_bytes(memtable, pages), pages.space().live_blocks())
 }

@@ -10,6 +10,10 @@ use crate::superblock::Superblock;
 /// WAL writes in sequence, and each would queue behind the checkpoint's pages.
 const SPLIT_DELAY_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
+/// The longest interval before a checkpoint that other work waits for, but not urgently: one that drops a tree, or the
+/// first one of a new replica, without which a split is not settled.
+const AWAITED_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
 /// When the WAL holds more than this share of its client space, a checkpoint begins, provided that it or the
 /// next one trims [`LOG_GAIN_PART`] of that space.
 const LOG_HELD_PERCENT_MAX: u64 = 75;
@@ -27,6 +31,8 @@ pub(in crate::store) struct Schedule {
     /// A write was rejected that a checkpoint makes space for.
     pub(super) hastened: bool,
     is_early: bool,
+    /// See [`AWAITED_INTERVAL_NANOS`].
+    pub(in crate::store) is_awaited: bool,
     /// A group was split since the freeze.
     pub(super) has_split: bool,
     split_due_at: Option<Nanos>,
@@ -66,6 +72,12 @@ impl Schedule {
         self.finished_at
     }
 
+    /// When the timer begins the next checkpoint.
+    pub(super) fn timer_at(&self, config: &StoreConfig) -> Nanos {
+        let nanos_max = if self.is_awaited { AWAITED_INTERVAL_NANOS } else { u64::MAX };
+        self.finished_at + config.checkpoint_interval_nanos.min(nanos_max)
+    }
+
     /// Sets the deadline of the checkpoint that must follow a split.
     pub(in crate::store) fn schedule_split(&mut self, now: Nanos) {
         if self.has_split {
@@ -96,8 +108,9 @@ impl Schedule {
     }
 
     /// The checkpoint that begins now satisfies all requests.
-    pub(super) fn freeze(&mut self) {
-        *self = Schedule { is_routine: self.is_routine, ..Schedule::new(false, self.finished_at) };
+    pub(super) fn freeze(&mut self, installs_snapshot: bool) {
+        let (is_routine, is_awaited) = (self.is_routine, self.has_split || installs_snapshot);
+        *self = Schedule { is_routine, is_awaited, ..Schedule::new(false, self.finished_at) };
     }
 
     /// Whether a caller waits for the checkpoint under way, or for the next.

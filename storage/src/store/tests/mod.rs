@@ -30,6 +30,7 @@ mod rebuild;
 mod repair;
 mod reservation;
 mod salvage;
+mod schedule;
 mod scrub;
 mod shrink;
 mod snapshot;
