@@ -9,8 +9,11 @@
 //! something in it can have expired. It also remembers the keys of new tombstones, and purges those without a search.
 //! Only the cursor is stored: a new leader reads everything once, and starts where the last one stopped.
 //!
-//! A purge rewrites a leaf. So while an index is [busy](Sweeper::is_busy), its writes purge the tombstones beside them,
-//! and sweeps take only the spans that tombstones crowd, as in a queue. The others wait until the index is idle.
+//! A tombstone that is purged before a checkpoint freezes it never reaches a page. So an index's writes purge its
+//! [new tombstones](Sweeper::take_expired) as soon as the floor has passed them.
+//!
+//! A later purge changes a leaf. So while an index is [busy](Sweeper::is_busy), its writes purge the tombstones beside
+//! them, and sweeps take only the spans that tombstones crowd, as in a queue. The others wait until the index is idle.
 //!
 //! **Rule (sweeps).** No row expires before its span is due, whether a slice has read it or a write has added it. In a large
 //! partition, a [`Deferral`] can then delay the span by up to a day.
@@ -20,7 +23,7 @@ mod due;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -149,6 +152,9 @@ pub struct Sweeper {
     /// By version and key. No span accounts for them.
     tombstones: BTreeSet<(u64, Vec<u8>)>,
     tombstone_bytes: usize,
+    /// An index's latest tombstones in the order of their writes. `tombstones` or a span accounts for each too.
+    new_tombstones: VecDeque<(u64, Vec<u8>)>,
+    new_tombstone_bytes: usize,
     /// The pass continues after this key.
     cursor: Vec<u8>,
     unstored_bytes: u64,
@@ -157,7 +163,7 @@ pub struct Sweeper {
     deleted_bytes: u64,
     rest_seconds: u64,
     rests_until: Nanos,
-    /// The memory for spans, and as much for tombstones. Less makes sweeps read more.
+    /// The memory for spans, and as much for each list of tombstones. Less makes sweeps read more.
     pub memory_bytes: usize,
 }
 
@@ -192,6 +198,8 @@ impl Sweeper {
             idle_at: now,
             tombstones: BTreeSet::new(),
             tombstone_bytes: 0,
+            new_tombstones: VecDeque::new(),
+            new_tombstone_bytes: 0,
             cursor: Vec::new(),
             unstored_bytes: 0,
             kept_bytes: 0,
@@ -252,6 +260,12 @@ impl Sweeper {
             {
                 self.idle_at = now + IDLE_NANOS;
             }
+            self.new_tombstones.push_back((due.version, key.to_vec()));
+            self.new_tombstone_bytes += ENTRY_BYTES + key.len();
+            // The oldest are the likeliest to be in a page already.
+            while self.new_tombstone_bytes > self.memory_bytes
+                && self.take_expired(u64::MAX).is_some()
+            {}
         }
         if is_tombstone && !self.is_busy(now) && self.tombstone_bytes < self.memory_bytes {
             if self.tombstones.insert((due.version, key.to_vec())) {
@@ -293,8 +307,21 @@ impl Sweeper {
         self.busy_earliest = self.busy_earliest.min(span.busy_due());
     }
 
-    /// A write has purged this tombstone beside it.
-    pub fn note_purged_by_write(&mut self, key: &[u8]) {
+    /// Takes the key of an index's oldest new tombstone, if that is below the `floor`. Sweeps still find the tombstone
+    /// unless the caller purges it.
+    pub fn take_expired(&mut self, floor: u64) -> Option<Vec<u8>> {
+        self.new_tombstones.front().filter(|(version, _)| *version < floor)?;
+        let (_, key) = self.new_tombstones.pop_front()?;
+        self.new_tombstone_bytes -= ENTRY_BYTES + key.len();
+        Some(key)
+    }
+
+    /// A write has purged the tombstone with this version and key.
+    pub fn note_purged_by_write(&mut self, version: u64, key: &[u8]) {
+        if self.tombstones.remove(&(version, key.to_vec())) {
+            self.tombstone_bytes -= ENTRY_BYTES + key.len();
+            return;
+        }
         let at = self.span_of(key);
         self.spans[at].dead_bytes = self.spans[at].dead_bytes.saturating_sub(key.len() as u64);
     }
@@ -327,7 +354,7 @@ impl Sweeper {
     /// The memory that it uses, about.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
-        self.span_bytes + self.tombstone_bytes
+        self.span_bytes + self.tombstone_bytes + self.new_tombstone_bytes
     }
 
     fn has_high_yield(&self) -> bool {

@@ -140,7 +140,7 @@ fn busy_index(row_bytes: u64) -> Partition {
 fn a_busy_index_leaves_scattered_tombstones_to_its_writes_until_it_is_idle() {
     let mut partition = busy_index(32);
     for _ in 0..20 {
-        partition.sweeper.note_purged_by_write(&key(500));
+        partition.sweeper.note_purged_by_write(5, &key(500));
         partition.propose(500, tombstone(5));
     }
     (0..100).for_each(|number| partition.propose(10 * number, tombstone(5)));
@@ -201,6 +201,7 @@ fn a_sweeper_with_little_memory_misses_nothing() {
             _ => partition.slice(at(time)),
         }
         assert!(partition.sweeper.spans.len() < 16 && partition.sweeper.tombstones.len() < 16);
+        assert!(partition.sweeper.new_tombstones.len() < 16);
     }
 }
 

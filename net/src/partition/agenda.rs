@@ -16,6 +16,10 @@ use super::write::Buffers;
 pub(crate) struct Agenda {
     /// When each change log is [tidied](super::Partition::tidy) next, in that order.
     pub(crate) untidy: VecDeque<(Nanos, GroupOrdinal)>,
+    /// By then, those timers have trimmed all rows that were delivered so far.
+    pub(crate) trims_due_by: Nanos,
+    /// The start of the last checkpoint for which those timers ran early.
+    pub(crate) tidied_for: Nanos,
     pub(crate) sweeps: SweepTimers,
     /// The partitions whose status the services get at once.
     pub(crate) unreported: BTreeSet<GroupOrdinal>,

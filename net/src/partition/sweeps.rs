@@ -21,6 +21,8 @@ const SOON_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const IDLE_NANOS_MAX: u64 = 60 * Nanos::PER_SECOND;
 /// The interval at which a notification is repeated, in case it was lost.
 const REPEAT_NANOS: u64 = 5 * Nanos::PER_SECOND;
+/// The new tombstones that one write looks at. The floor rises in steps, and the next writes catch up with each.
+const NEW_TOMBSTONES_MAX: usize = 8;
 
 /// A partition's sweeper, for one term.
 #[derive(Debug)]
@@ -135,30 +137,38 @@ impl Partition {
         }
     }
 
-    /// In a busy index, purges the expired tombstones in the leaf that a write of `key` rewrites anyway. The purges
+    /// Purges the expired tombstones that cost no page of their own, after a write of `key` to an index: those that no
+    /// checkpoint has frozen yet, and in a busy index those in the leaf that the write rewrites anyway. The purges
     /// are logged, so replicas have the same rows at every slot. What cannot be purged now is left to the sweeper,
     /// which also learns by how much the row's payload has grown.
     pub(crate) fn purge_beside(&mut self, log: &mut Log<'_>, key: &[u8], grown_bytes: i64) {
         let Config::Index { floor, .. } = *self.queue().config() else { return };
         let Some(led) = &mut self.sweeper else { return };
         led.sweeper.note_resized(key, grown_bytes);
-        if !led.sweeper.is_busy(log.now) || log.replica().is_splitting() {
+        if log.replica().is_splitting() {
             return;
         }
         // **Rule (index floor).**
-        let is_expired = |value: &[u8]| {
-            Row::parse(value).is_some_and(|row| row.payload.is_empty() && row.version < floor)
+        let expired_version = |value: &[u8]| {
+            let row = Row::parse(value)?;
+            (row.payload.is_empty() && row.version < floor).then_some(row.version)
         };
-        for near in log.store.pages.keys_near(log.group, key, &log.store.groups, is_expired) {
-            // **Rule (renewed items).** The leaf lacks the writes since the last checkpoint.
+        let new = std::iter::from_fn(|| led.sweeper.take_expired(floor)).take(NEW_TOMBSTONES_MAX);
+        let mut keys = Vec::from_iter(new.filter(|key| log.store.is_unfrozen(log.group, key)));
+        if led.sweeper.is_busy(log.now) {
+            let is_expired = |value: &[u8]| expired_version(value).is_some();
+            keys.extend(log.store.pages.keys_near(log.group, key, &log.store.groups, is_expired));
+        }
+        for key in keys {
+            // **Rule (renewed items).** The key may have been written since it had the tombstone.
             let mut value = Vec::new();
-            if log.store.current(log.group, &near, &mut value)
+            if log.store.current(log.group, &key, &mut value)
                 == (Current::Item { in_flight: false })
-                && is_expired(&value)
+                && let Some(version) = expired_version(&value)
             {
-                let purged = self.propose(log, ItemWrite::new(&near, None, Cause::Expiry));
+                let purged = self.propose(log, ItemWrite::new(&key, None, Cause::Expiry));
                 let (Ok(_), Some(led)) = (purged, &mut self.sweeper) else { return };
-                led.sweeper.note_purged_by_write(&near);
+                led.sweeper.note_purged_by_write(version, &key);
             }
         }
     }

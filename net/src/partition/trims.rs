@@ -1,8 +1,8 @@
 //! Moves the cursors of a [change log](forebay_core::changes), and deletes the rows behind them.
 //!
 //! When a consumer acknowledges records, the leader trims the log at once if that frees many rows. A timer trims the
-//! remaining rows. The timer is set only after an entry was applied or a cursor has moved, so an idle partition costs
-//! nothing.
+//! remaining rows, early if a checkpoint is about to write them to pages. The timer is set only after an entry was
+//! applied or a cursor has moved, so an idle partition costs nothing.
 
 use forebay_core::changes::{Consumer, Place, Queue, Span, TRIM_ROWS_MAX};
 use forebay_core::time::Nanos;
@@ -65,6 +65,7 @@ impl Partition {
     pub(crate) fn trim_delivered(&mut self, log: &mut Log<'_>) {
         self.tidy(log, false);
         self.tidy_soon(log);
+        log.agenda.trims_due_by = log.now + TIDY_NANOS;
     }
 
     /// Sets the timer for [`Partition::on_tidy_timer`].

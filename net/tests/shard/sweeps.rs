@@ -1,6 +1,6 @@
 //! What sweeps read and delete, and what a Query pays for dead rows.
 
-use forebay_core::changes::{BaseConfig, Config, Limits, QueueStatus};
+use forebay_core::changes::{self, BaseConfig, Config, Limits, QueueStatus};
 use forebay_core::derived::stream::{
     Entry, Event, RETENTION_MICROS, Record, STORED_MICROS, ShardId, entries_from, records_key,
     shards_key,
@@ -36,7 +36,11 @@ pub(crate) struct Partition {
 impl Partition {
     /// A table with a TTL, a stream, and items of 1 KB.
     pub(crate) fn with_items(count: usize, expires: i64) -> Partition {
-        let mut sim = Sim::new(SimConfig { cache_bytes: 16 << 20, ..SimConfig::SMALL }, 1);
+        Partition::base(SimConfig { cache_bytes: 16 << 20, ..SimConfig::SMALL }, count, expires)
+    }
+
+    fn base(config: SimConfig, count: usize, expires: i64) -> Partition {
+        let mut sim = Sim::new(config, 1);
         let (table, client) = (sim.create_table("items", None, 1), sim.connect(0));
         let item =
             |number: usize| item(&number.to_string(), "x".repeat(1_000)).with("expires", expires);
@@ -61,7 +65,11 @@ impl Partition {
     }
 
     fn derived(name: &str, config: &Config) -> Partition {
-        let mut sim = Sim::new(SimConfig::SMALL, 1);
+        Partition::derived_in(SimConfig::SMALL, name, config)
+    }
+
+    fn derived_in(sim: SimConfig, name: &str, config: &Config) -> Partition {
+        let mut sim = Sim::new(sim, 1);
         let client = sim.connect(0);
         let settings = &base_settings();
         let table = ConfigureTarget::New(create_table("base", b'S', None, 1));
@@ -72,6 +80,20 @@ impl Partition {
         let mut partition = Partition { sim, client, table };
         partition.configure(config);
         partition
+    }
+
+    /// Lets `nanos` pass, which start a checkpoint. Returns what that writes.
+    fn checkpoint_after(&mut self, nanos: u64) -> u64 {
+        let before = self.sim.hosts[0].shard.store().stats();
+        self.sim.now.0 += nanos;
+        for _ in 0..100_000 {
+            self.sim.step();
+            let after = self.sim.hosts[0].shard.store().stats();
+            if after.checkpoint_number > before.checkpoint_number {
+                return after.checkpoint_written_bytes - before.checkpoint_written_bytes;
+            }
+        }
+        panic!("no checkpoint");
     }
 
     /// Empties the overlay and the cache.
@@ -259,6 +281,57 @@ fn a_busy_index_purges_beside_its_writes_and_the_rest_once_it_is_idle() {
     partition.write(2_499..2_500, 7, true);
     assert_eq!(rows_after(&mut partition, 0), 3_000 - 16);
     assert_eq!(rows_after(&mut partition, 30), 3_000 - 30);
+}
+
+#[test]
+fn writes_purge_the_expired_tombstones_that_no_checkpoint_has_frozen() {
+    const INTERVAL: u64 = 10_000_000_000;
+    let sim = SimConfig { checkpoint_interval_nanos: INTERVAL, segments: 64, ..SimConfig::SMALL };
+    let name = index_table_name("base", "by-value");
+    let mut partition = Partition::derived_in(sim, &name, &Config::Index { floor: 1, oldest: 1 });
+    partition.write(0..300, 5, true);
+    partition.pass();
+    partition.write(1_000..1_100, 6, false);
+    partition.checkpoint_after(INTERVAL);
+    partition.write(2_000..3_000, 7, false);
+    partition.write(2_000..2_001, 8, true);
+    partition.write(2_001..2_002, 8, false);
+    partition.configure(&Config::Index { floor: 8, oldest: 1 });
+    partition.write(0..140, 8, true);
+    let bytes = partition.checkpoint_after(INTERVAL);
+    println!("the checkpoint wrote {bytes} bytes");
+    // The frozen tombstones stay, as do the renewed row and the tombstone at the floor.
+    assert_eq!(partition.slices().concat().len(), 300 + 100 + 2);
+    assert!(bytes < 40_000, "{bytes}");
+}
+
+#[test]
+fn delivered_rows_are_trimmed_before_a_checkpoint_and_the_others_are_in_it() {
+    const INTERVAL: u64 = 500_000_000;
+    let sim = SimConfig { checkpoint_interval_nanos: INTERVAL, ..SimConfig::SMALL };
+    let mut partition = Partition::base(sim, 0, 0);
+    partition.checkpoint_after(4 * INTERVAL);
+    let put_often = |partition: &mut Partition, count: usize| {
+        for number in 0..count {
+            let item = bytes(&item("key", format!("{number:900}")));
+            partition.sim.call(partition.client, &put(partition.table.id.0, &item));
+        }
+    };
+    put_often(&mut partition, 50);
+    let records = partition.ask(PartitionRequest::Read { delivered: None }).records;
+    let last = changes::Record::trusted(records.last().unwrap()).place();
+    partition.ask(PartitionRequest::Read { delivered: Some((last.position, last.time_micros)) });
+    put_often(&mut partition, 3);
+    let bytes = partition.checkpoint_after(INTERVAL);
+    println!("the checkpoint wrote {bytes} bytes");
+    assert!(bytes < 40_000, "{bytes}");
+    partition.restart();
+    // The first reads may miss a page.
+    assert!((0..4).any(|_| {
+        partition.sim.steps(500);
+        let records = partition.ask(PartitionRequest::Read { delivered: None }).records;
+        records.iter().filter(|it| changes::Record::trusted(it).write().is_some()).count() == 3
+    }));
 }
 
 #[test]

@@ -426,6 +426,12 @@ impl Overlay {
         found
     }
 
+    /// Whether the active generation has an entry of the key, or a trim that covers it.
+    #[must_use]
+    pub fn is_active(&self, group: u32, key: &[u8], hash: KeyHash) -> bool {
+        self.active.get(&self.arena, group, key, hash).is_some()
+    }
+
     /// Prefetches into the CPU cache what [`get`](Self::get) will read for several keys: first all their hash table
     /// slots, then all their entries. The cache misses thus overlap.
     #[inline]

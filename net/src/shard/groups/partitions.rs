@@ -278,8 +278,16 @@ impl Groups {
         (!self.partitions.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
     }
 
-    /// Runs the due timers that trim the partitions' change logs. Returns when the next timer is due.
+    /// Runs the due timers that trim the partitions' change logs. All are due once before a checkpoint. Returns when
+    /// the next timer is due.
     pub(in crate::shard) fn tidy_logs(&mut self) -> Option<Nanos> {
+        let (checkpointer, agenda) = (&mut self.store.checkpointer, &mut self.agenda);
+        checkpointer.expect_trims(self.now < agenda.trims_due_by);
+        if let Some(until) = checkpointer.awaits_trims_until()
+            && std::mem::replace(&mut agenda.tidied_for, until) != until
+        {
+            agenda.untidy.iter_mut().for_each(|(at, _)| *at = self.now);
+        }
         for _ in 0..TIMERS_AT_ONCE {
             let &(at, group) = self.agenda.untidy.front()?;
             if self.now < at {

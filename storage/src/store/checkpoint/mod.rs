@@ -168,6 +168,8 @@ impl Checkpointer {
                 || schedule::is_filling(config, superblock, pacing.deletes_used, wal, memtable);
             if is_full { now } else { schedule.timer_at(config) }
         });
+        // Writes wait for a saturated pacer's next checkpoint.
+        schedule.expects_trims &= !is_saturated;
         schedule.decide(is_needed, routine_at, now, work)
     }
 
@@ -422,6 +424,18 @@ impl Checkpointer {
             self.schedule.demand();
         }
         self.pacing.trimmed_bytes < bytes_max
+    }
+
+    /// Sets whether a change log may have rows to trim. A routine checkpoint then waits briefly before it freezes the
+    /// overlay, because rows that are trimmed by then never reach a page.
+    pub fn expect_trims(&mut self, expects_trims: bool) {
+        self.schedule.expects_trims = expects_trims;
+    }
+
+    /// Until when a checkpoint waits for trims, if one does.
+    #[must_use]
+    pub fn awaits_trims_until(&self) -> Option<Nanos> {
+        self.schedule.trims_due_at
     }
 
     /// A trim of about `bytes` has its slot. One that has to wait must not count, or it would block its own retry.

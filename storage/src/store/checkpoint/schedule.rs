@@ -14,6 +14,9 @@ const SPLIT_DELAY_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// first one of a new replica, without which a split is not settled.
 const AWAITED_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
+/// How long a routine checkpoint waits for the trims that are due: enough for a quorum to choose them.
+const TRIM_DELAY_NANOS: u64 = 10 * Nanos::PER_MILLI;
+
 /// When the WAL holds more than this share of its client space, a checkpoint begins, provided that it or the
 /// next one trims [`LOG_GAIN_PART`] of that space.
 const LOG_HELD_PERCENT_MAX: u64 = 75;
@@ -36,6 +39,10 @@ pub(in crate::store) struct Schedule {
     /// A group was split since the freeze.
     pub(super) has_split: bool,
     split_due_at: Option<Nanos>,
+    /// A change log may have rows to trim.
+    pub(super) expects_trims: bool,
+    /// When the routine checkpoint begins that waits for those trims.
+    pub(super) trims_due_at: Option<Nanos>,
     /// The last checkpoint was empty, to free pages for the next one, which follows at once.
     pub(super) cleared: bool,
     /// The checkpoint under way began because of time or volume.
@@ -99,6 +106,13 @@ impl Schedule {
         now: Nanos,
         work: &mut Work,
     ) -> bool {
+        if self.expects_trims
+            && self.trims_due_at.is_none()
+            && routine_at.is_some_and(|at| now >= at)
+        {
+            (self.trims_due_at, work.run_again) = (Some(now + TRIM_DELAY_NANOS), true);
+        }
+        let routine_at = self.trims_due_at.or(routine_at);
         if !(is_needed || self.is_early || routine_at.is_some_and(|at| now >= at)) {
             routine_at.into_iter().chain(self.split_due_at).for_each(|at| work.wake_by(at));
             return false;
