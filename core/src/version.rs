@@ -108,6 +108,8 @@ impl ClusterVersion {
     pub const POLICIES: ClusterVersion = ClusterVersion(17);
     /// Each principal has its own claims of tokens, and a home looks for a receipt under both its names.
     pub const PRINCIPAL_TOKENS: ClusterVersion = ClusterVersion(17);
+    /// Trees have pages of version 4.
+    pub const PAGES_V4: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 

@@ -55,7 +55,7 @@ struct Wire {
 pub(crate) struct Node {
     pub(crate) shard: Option<Shard>,
     node_id: u128,
-    disk: SimDisk,
+    pub(crate) disk: SimDisk,
     fx: Effects,
     slots: u32,
     /// What its cluster.json says.

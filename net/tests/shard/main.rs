@@ -47,6 +47,7 @@ mod metering;
 mod moves;
 mod operations;
 mod overload;
+mod page_versions;
 mod refusals;
 mod released_phrases;
 mod replies;

@@ -23,7 +23,9 @@ impl PageTraffic {
     pub(super) fn count(&mut self, page: &PageRef, bytes: &[u8]) {
         let counter = match page.level {
             LEVEL_OVERFLOW => &mut self.extent_bytes,
-            0 if PageView::new(bytes).with_key(0, rows::is_reserved) => &mut self.change_log_bytes,
+            0 if PageView::new(bytes, &[]).with_key(0, rows::is_reserved) => {
+                &mut self.change_log_bytes
+            }
             0 => &mut self.leaf_bytes,
             _ => &mut self.interior_bytes,
         };

@@ -45,7 +45,7 @@ use forebay_core::paxos::{ConfigurationAt, MemberId, MemberRole};
 use forebay_core::split::Lineage;
 
 use crate::log::member::{role_code, role_of};
-use crate::tree::page::{CHILD_BYTES, decode_child, encode_child, patch};
+use crate::tree::page::{CHILD_BYTES, PageVersion, decode_child, encode_child, patch};
 use crate::tree::{Subtree, TreeRef};
 
 /// Version of a group of one.
@@ -134,7 +134,8 @@ pub(super) fn dropped_value(subtree: &Subtree) -> Vec<u8> {
 pub fn dropped_subtree(key: &[u8], value: &[u8]) -> Option<Subtree> {
     let (root, patch) = value.split_first_chunk()?;
     let root = decode_child(root).filter(|root| key == dropped_key(root.page.id))?;
-    patch::is_valid(patch, root.page.level).then(|| Subtree { root, patch: patch.to_vec() })
+    patch::is_valid(patch, root.page.level, PageVersion::V4)
+        .then(|| Subtree { root, patch: patch.to_vec() })
 }
 
 impl CatalogEntry {

@@ -157,7 +157,7 @@ fn find_absent(
     absent: &mut Vec<PageRef>,
 ) {
     *blocks = blocks.saturating_sub(page.blocks.into());
-    let Some(view) = cache.peek(&page).map(PageView::new) else {
+    let Some(view) = cache.peek(&page).map(|bytes| PageView::new(bytes, patch)) else {
         // Its children come first.
         if page.level > 0 {
             *blocks /= 2;
@@ -173,13 +173,7 @@ fn find_absent(
             return;
         }
         if page.level > 0 {
-            find_absent(
-                cache,
-                (view.patched(patch).child_page(at), view.patch_of(at)),
-                (first, end),
-                blocks,
-                absent,
-            );
+            find_absent(cache, view.descend(at), (first, end), blocks, absent);
         } else if let Value::Overflow(extent) = view.value(at) {
             *blocks = blocks.saturating_sub(extent.page.blocks.into());
             absent.extend(Some(extent.page).filter(|page| !cache.contains(page)));

@@ -285,7 +285,7 @@ impl MoverTurn<'_> {
         // An interior page moves with its first leaf.
         let (mut page, mut is_beyond) = (root.page, must_move(root.page));
         let (mut parent, mut patch) = (None, &[][..]);
-        while let Some(view) = cache.peek(&page).map(|it| PageView::new(it).patched(patch)) {
+        while let Some(view) = cache.peek(&page).map(|it| PageView::new(it, patch)) {
             if page.level == 0 {
                 leaf.blocks = page.blocks.into();
                 let (Ok(first) | Err(first)) = view.search(key);
@@ -307,8 +307,7 @@ impl MoverTurn<'_> {
             if index + 1 < view.count() {
                 leaf.next = Some(key_at(&view, index + 1));
             }
-            (page, parent) = (view.child_page(index), Some((view, index)));
-            patch = view.patch_of(index);
+            ((page, patch), parent) = (view.descend(index), Some((view, index)));
             is_beyond = (is_beyond && index == 0) || must_move(page);
         }
         if self.pages.is_unreadable(page) {

@@ -117,6 +117,11 @@ impl PageStore {
         self.cache.raise_page_version(PageVersion::V3);
     }
 
+    /// The same for version 4.
+    pub fn allow_version_4(&mut self) {
+        self.cache.raise_page_version(PageVersion::V4);
+    }
+
     /// Updates the space map's count of wide leaves after each checkpoint, and during writes for installed snapshots.
     pub(super) fn count_wide_leaves(
         &mut self,

@@ -69,6 +69,13 @@ struct Level {
     next: usize,
 }
 
+impl Level {
+    /// The patch for the child that was taken last.
+    fn last_patch(&self) -> &[u8] {
+        PageView::new(&self.buf, &self.patch).patch_of(self.next - 1)
+    }
+}
+
 #[derive(Debug)]
 struct Slice {
     group: GroupOrdinal,
@@ -293,7 +300,7 @@ impl Scrubber {
                 key.clear();
                 return None;
             };
-            let view = PageView::new(&level.buf).patched(&level.patch);
+            let view = PageView::new(&level.buf, &level.patch);
             if level.next == view.count() {
                 slice.path.pop();
                 continue;
@@ -348,14 +355,13 @@ impl Scrubber {
         self.stats.pages += 1;
         if (1..LEVEL_OVERFLOW).contains(&page.level) {
             // The position lies in it, or before all of it.
-            let next = PageView::new(&buf).child_index(&self.key);
-            let patch =
-                slice.path.last().map(|it| PageView::new(&it.buf).patch_of(it.next - 1).to_vec());
-            slice.path.push(Level { buf, patch: patch.unwrap_or_default(), next });
+            let patch = slice.path.last().map_or(&[][..], Level::last_patch).to_vec();
+            let next = PageView::new(&buf, &patch).child_index(&self.key);
+            slice.path.push(Level { buf, patch, next });
             return None;
         }
         if page.level == 0 {
-            let view = PageView::new(&buf);
+            let view = PageView::new(&buf, &[]);
             let values = (0..view.count()).map(|entry| view.value(entry));
             slice.extents.extend(values.filter_map(|value| match value {
                 Value::Overflow(extent) => Some(extent.page),

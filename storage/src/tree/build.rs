@@ -7,14 +7,17 @@
 //! Large entries fill a single block poorly: one of 2.1 KB leaves half of it empty. They get a *wide leaf* of up to
 //! four blocks. It is as narrow as a good fill allows, because every read and write moves all of it.
 
+use std::cmp::Ordering;
+
 use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::key::KEY_HEADER_BYTES;
 
 use super::page::entry::{self, Form};
+use super::page::patch::{self, Edit, Kind};
 use super::page::{
     self, ENTRY_BYTES_MAX, HEADER_BYTES, PAGE_BLOCKS_MAX, PageVersion, PageView, PageWriter, Place,
-    SLOT_BYTES, common_prefix_bytes, patch,
+    SLOT_BYTES, common_prefix_bytes,
 };
 use super::{ChildRef, PageRef, Totals, Value};
 use crate::block::BLOCK_BYTES;
@@ -276,6 +279,19 @@ impl Builder {
         };
     }
 
+    /// Appends an unchanged entry of an old interior page. Only version 1's references to leaves are converted.
+    pub(crate) fn push_stored_child(
+        &mut self,
+        separator: [&[u8]; 2],
+        (form, [reference, _, patch]): (Form, [&[u8]; 3]),
+    ) {
+        if self.level == 1 && form == Form::Full {
+            return self.push_child(separator, &entry::child(form, reference), patch);
+        }
+        let at = self.push_key(separator);
+        self.push(at, form, reference, patch);
+    }
+
     /// The only entry of an interior level, unless it has a patch, which needs a parent.
     pub(crate) fn only_child(&self) -> Option<ChildRef> {
         let [only] = &self.entries[self.start..] else { return None };
@@ -283,41 +299,55 @@ impl Builder {
             .then(|| entry::child(only.form, self.fixed_and_tail(only).0))
     }
 
-    /// Takes all entries as a `patch` of the `old` page of level 1, if they differ from it in only a few references.
-    /// Returns what [`Builder::cut`] would.
+    /// Takes all entries as a `patch` of the `old` page of level 1, if they differ little from what it stores, and
+    /// would fill one such page. Returns what [`Builder::cut`] would.
     pub(crate) fn take_as_patch(
         &mut self,
         (page, old): (PageRef, &PageView<'_>),
         patch: &mut Vec<u8>,
         separator: &mut Vec<u8>,
     ) -> Option<ChildRef> {
-        let entries = &self.entries[self.start..];
-        if self.level != 1 || self.version < PageVersion::V3 || entries.len() != old.count() {
+        let (entries, old, version) = (&self.entries[self.start..], old.as_stored(), self.version);
+        let (first, stored) = (self.key(entries.first()?), old.count());
+        // A patch postpones no split, which a delete on a full disk would then have to make, and no join.
+        let is_too_large = self.truncated_size() > capacity(page.blocks.into());
+        let is_too_small = entries.len() < stored && self.is_underfull(None);
+        // A page of version 1 has other forms, so it is converted.
+        if version < PageVersion::V3
+            || old.entry(0).0 != Form::Short
+            || is_too_large
+            || is_too_small
+        {
             return None;
         }
         patch.clear();
         let mut patched = ChildRef { page, totals: Totals::default(), wide_leaves: 0 };
-        for (i, entry) in entries.iter().enumerate() {
-            let (fixed, (form, [old_fixed, suffix, _])) =
-                (self.fixed_and_tail(entry).0, old.entry(i));
-            // A page of version 1 has other forms, so it is converted.
-            if (entry.form, form) != (Form::Short, Form::Short)
-                || self.key(entry).strip_prefix(old.prefix()) != Some(suffix)
-            {
+        let mut index = 0;
+        for entry in entries {
+            let reference = self.fixed_and_tail(entry).0;
+            let suffix = self.key(entry).strip_prefix(old.prefix())?;
+            if entry.form != Form::Short {
                 return None;
             }
-            if fixed != old_fixed {
-                if patch.len() == patch::CHANGES_MAX * patch::CHANGE_BYTES {
-                    return None;
+            let kind = loop {
+                let next = (index < stored).then(|| old.entry(index).1);
+                match next.map(|next| (next[1].cmp(suffix), next)) {
+                    Some((Ordering::Less, _)) => patch::push(patch, Edit::remove(index), version)?,
+                    Some((Ordering::Equal, [same, ..])) if same == reference => break None,
+                    Some((Ordering::Equal, _)) => break Some(Kind::Replace),
+                    Some((Ordering::Greater, _)) | None => break Some(Kind::Insert),
                 }
-                patch.push(i.try_into().ok()?);
-                patch.extend_from_slice(fixed);
+                index += 1;
+            };
+            if let Some(kind) = kind {
+                patch::push(patch, Edit { index, kind, suffix, reference }, version)?;
             }
-            let child = entry::child(form, fixed);
+            index += usize::from(kind != Some(Kind::Insert));
+            let child = entry::child(Form::Short, reference);
             patched.totals.add(&child.totals);
             patched.wide_leaves += child.wide_leaves_within();
         }
-        let first = self.key(entries.first()?);
+        (index..stored).try_for_each(|index| patch::push(patch, Edit::remove(index), version))?;
         // A longer entry could need a page of several blocks, for which no run is reserved. The standing
         // reserve covers the rare entry that takes over its parent's longer separator.
         if SLOT_BYTES + page::CHILD_BYTES + first.len() + patch.len() > ENTRY_BYTES_MAX {

@@ -77,14 +77,14 @@ fn entries_at(cache: &PageCache, root: PageRef, wanted: u64) -> Result<Vec<Entry
     let (mut page, mut before) = (root, 0);
     let mut patch: &[u8] = &[];
     loop {
-        let view = PageView::new(cache.get(&page).ok_or(page)?).patched(patch);
+        let view = PageView::new(cache.get(&page).ok_or(page)?, patch);
         let mut i = 0;
         while i + 1 < view.count() && before + view.totals_of(i).bytes <= wanted {
             before += view.totals_of(i).bytes;
             i += 1;
         }
         if page.level > 0 {
-            (page, patch) = (view.child_page(i), view.patch_of(i));
+            (page, patch) = view.descend(i);
             continue;
         }
         let key = |i: usize| {
@@ -107,7 +107,7 @@ pub fn totals_before(cache: &PageCache, tree: &TreeRef, place: &[u8]) -> Result<
     let Some(mut page) = tree.root.map(|root| root.page) else { return Ok(before) };
     let mut patch: &[u8] = &[];
     loop {
-        let view = PageView::new(cache.get(&page).ok_or(page)?).patched(patch);
+        let view = PageView::new(cache.get(&page).ok_or(page)?, patch);
         let at = match (page.level, view.search(place)) {
             (0, Ok(i) | Err(i)) => i,
             (_, found) => view.child_at(found),
@@ -116,6 +116,6 @@ pub fn totals_before(cache: &PageCache, tree: &TreeRef, place: &[u8]) -> Result<
         if page.level == 0 {
             return Ok(before);
         }
-        (page, patch) = (view.child_page(at), view.patch_of(at));
+        (page, patch) = view.descend(at);
     }
 }

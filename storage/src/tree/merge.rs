@@ -17,7 +17,7 @@
 //! the next page of the level even if no change falls there, and both become one (or two halves).
 //! A leaf that overflows does the same if the next one has space: that writes two pages, as a split does, and adds none.
 //! A page whose entries did not change is passed on as it was, and so is a page of level 1 whose few changed
-//! references fit a patch in its parent.
+//! entries fit a patch in its parent.
 //!
 //! Neighbours that are all rewritten share what they hold: where the next page of the same parent
 //! has changes, too, pages are cut nearly full (`Fill::Packed`) and the rest waits for it. Only
@@ -350,7 +350,9 @@ impl Merge {
             self.missing = child.page;
             return None;
         };
-        let view = PageView::new(cache.pinned(frame));
+        let parent = self.open.last();
+        let patch = parent.map_or(&[][..], |parent| parent.view(cache).patch_of(parent.index - 1));
+        let view = PageView::new(cache.pinned(frame), patch);
         let inside = self.within.as_ref().map(|within| within.entries(&view, cut));
         let inside = inside.unwrap_or(0..view.count());
         let (fence, upper) = bounds.unwrap_or_default();
@@ -472,11 +474,10 @@ impl Merge {
         let enter = within.map_or(enter, |within| open.next_entered(&view, within, enter));
         debug_assert!(enter >= open.index, "changes ascend");
         let passed = enter - open.index;
-        for i in open.index..enter {
-            let separator = first_separator(open, view.prefix(), view.suffix(i));
-            upper[0].push_child(separator, &view.child(i), view.patch_of(i));
+        view.for_children(open.index..enter, |entry| {
+            upper[0].push_stored_child(first_separator(open, view.prefix(), entry.1[1]), entry);
             open.pushed = true;
-        }
+        });
         open.index = enter;
         if passed > 0 || enter == open.count {
             return Some(1 + passed / 2);

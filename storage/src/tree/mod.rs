@@ -125,7 +125,7 @@ impl ChildRef {
 pub struct Subtree {
     /// Its top page.
     pub root: ChildRef,
-    /// See [`page::PageView::patched`].
+    /// See [`page::PageView::new`].
     pub patch: Vec<u8>,
 }
 

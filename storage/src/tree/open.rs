@@ -104,13 +104,14 @@ impl Open {
     }
 
     pub(super) fn view<'c>(&self, cache: &'c PageCache) -> PageView<'c> {
-        let view =
-            PageView::new(self.frame.map_or(&[0; HEADER_BYTES], |frame| cache.pinned(frame)));
-        view.patched(self.patch(cache))
+        let bytes = self.frame.map_or(&[0; HEADER_BYTES][..], |frame| cache.pinned(frame));
+        PageView::new(bytes, self.patch(cache))
     }
 
     pub(super) fn patch<'c>(&self, cache: &'c PageCache) -> &'c [u8] {
-        self.parent.map_or(&[], |(frame, index)| PageView::new(cache.pinned(frame)).patch_of(index))
+        // The parent of a page of level 1 has no patch itself.
+        let parent = self.parent.filter(|_| self.child.page.level == 1);
+        parent.map_or(&[], |(frame, index)| PageView::new(cache.pinned(frame), &[]).patch_of(index))
     }
 
     /// On which sides a child reaches out.

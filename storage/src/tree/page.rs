@@ -18,7 +18,7 @@
 //! |---|---|---|---|
 //! | 0 | 4 | crc | crc32 of the page from offset 4 to its end |
 //! | 4 | 4 | magic | "FBpg" |
-//! | 8 | 1 | version | 1 to 3; always 1 in overflow |
+//! | 8 | 1 | version | 1 to 4; always 1 in overflow |
 //! | 9 | 1 | kind | 1 leaf, 2 interior, 3 overflow |
 //! | 10 | 2 | blocks | length of the page in blocks |
 //! | 12 | 2 | shard | the shard whose file this is |
@@ -39,16 +39,12 @@
 //! A page is one block unless keys are so long that fewer than three entries would fit; then 2 or 4. A leaf of version
 //! 2 may also hold [large entries](is_large_entry), and has 1 to 4 blocks. No child has a higher version than its tree's root.
 
-use std::cmp::Ordering;
-use std::hint::select_unpredictable;
-
 use forebay_core::changes::rows;
-use forebay_core::digest::Digest;
 use forebay_core::ids::ShardId;
 use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 
-use super::{ChildRef, LEVEL_OVERFLOW, LEVELS_MAX, OverflowRef, PageRef, Subtree, Totals, Value};
+use super::{LEVEL_OVERFLOW, LEVELS_MAX, PageRef};
 use crate::block::BLOCK_BYTES;
 
 /// Bytes of the page header.
@@ -80,7 +76,7 @@ const LARGE_ENTRY_BYTES_MAX: usize = (PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYT
 const EXTENT_FILL_PERCENT_MIN: usize = 64;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"FBpg");
-const VERSION: u8 = PageVersion::V3 as u8;
+const VERSION: u8 = PageVersion::V4 as u8;
 const OVERFLOW_BIT: u32 = 1 << 31;
 
 const CRC: usize = 0;
@@ -101,10 +97,7 @@ const _: () = assert!(RESERVED + 1 == HEADER_BYTES);
 const _: () = assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES < 1 << 16, "slots hold 16-bit offsets");
 const _: () = assert!(ENCODED_KEY_BYTES_MAX < 1 << FORM_SHIFT);
 const _: () = assert!(
-    3 * (SLOT_BYTES
-        + CHILD_BYTES
-        + ENCODED_KEY_BYTES_MAX
-        + patch::CHANGES_MAX * patch::CHANGE_BYTES)
+    3 * (SLOT_BYTES + CHILD_BYTES + ENCODED_KEY_BYTES_MAX + patch::BYTES_MAX)
         <= PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYTES,
     "three of the longest separators fit the largest page"
 );
@@ -123,10 +116,12 @@ const _: () = assert!(
 pub(crate) mod entry;
 pub(crate) mod patch;
 mod validate;
+mod view;
 
 use entry::{FORM_SHIFT, Form};
 pub use entry::{decode_child, encode_child};
 pub use validate::{PageError, validate};
+pub use view::PageView;
 
 /// The format of a tree page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,6 +132,8 @@ pub enum PageVersion {
     V2 = 2,
     /// Adds patches, and [pairs of reserved rows](is_paired_row).
     V3 = 3,
+    /// Adds patches that insert and remove entries.
+    V4 = 4,
 }
 
 impl PageVersion {
@@ -146,7 +143,8 @@ impl PageVersion {
         match bytes[VERSION_AT] {
             1 => PageVersion::V1,
             2 => PageVersion::V2,
-            _ => PageVersion::V3,
+            3 => PageVersion::V3,
+            _ => PageVersion::V4,
         }
     }
 }
@@ -188,19 +186,6 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
     bytes[at..at + field.len()].copy_from_slice(field);
 }
 
-/// Orders the concatenation of `parts` against `key`.
-#[inline]
-fn compare_parts(parts: [&[u8]; 3], mut key: &[u8]) -> Ordering {
-    for part in parts.into_iter().filter(|part| !part.is_empty()) {
-        let (head, rest) = key.split_at(part.len().min(key.len()));
-        match part.cmp(head) {
-            Ordering::Equal => key = rest,
-            order => return order,
-        }
-    }
-    0.cmp(&key.len())
-}
-
 /// First four bytes of `suffix` as a number that orders as they do, short ones padded with zeros.
 #[inline]
 fn hint_of(suffix: &[u8]) -> u32 {
@@ -222,344 +207,6 @@ pub(crate) fn common_prefix_bytes(a: &[u8], b: &[u8]) -> usize {
 pub(crate) fn separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
     debug_assert!(left < right);
     &right[..common_prefix_bytes(left, right) + 1]
-}
-
-/// A validated tree page, read in place.
-///
-/// Only [`validate`] (for bytes from a device) and the page builders make the bytes that this type
-/// may look at, so its slicing cannot fail.
-#[derive(Clone, Copy)]
-pub struct PageView<'a> {
-    bytes: &'a [u8],
-    slots: &'a [[u8; SLOT_BYTES]],
-    prefix: &'a [u8],
-    patch: Option<&'a [u8]>,
-}
-
-impl<'a> PageView<'a> {
-    /// Looks at validated bytes.
-    #[inline]
-    #[must_use]
-    pub fn new(bytes: &'a [u8]) -> PageView<'a> {
-        let count = usize::from(u16_at(bytes, COUNT));
-        let prefix_bytes = usize::from(u16_at(bytes, PREFIX));
-        let slots_end = HEADER_BYTES + count * SLOT_BYTES;
-        let (slots, _) = bytes[HEADER_BYTES..slots_end].as_chunks::<SLOT_BYTES>();
-        PageView { bytes, slots, prefix: &bytes[slots_end..slots_end + prefix_bytes], patch: None }
-    }
-
-    /// The page with the [patch](PageView::patch_of) that its parent has for it. A root's is empty. The children of a
-    /// page of level 1 cannot be read without it.
-    #[inline]
-    #[must_use]
-    pub fn patched(self, patch: &'a [u8]) -> PageView<'a> {
-        PageView { patch: Some(patch), ..self }
-    }
-
-    /// The references that replace some of those in child `i`.
-    #[inline]
-    #[must_use]
-    pub fn patch_of(&self, i: usize) -> &'a [u8] {
-        if self.level() == 2 { self.entry(i).1[2] } else { &[] }
-    }
-
-    /// Child `i` with its patch.
-    #[must_use]
-    pub fn subtree(&self, i: usize) -> Subtree {
-        Subtree { root: self.child(i), patch: self.patch_of(i).to_vec() }
-    }
-
-    /// The current reference to child `i`.
-    #[inline]
-    fn reference(&self, i: usize) -> (Form, &'a [u8]) {
-        debug_assert!(self.level() > 0);
-        if self.level() == 1
-            && let Some(changed) = patch::find(self.patch.expect("Rule (patches)"), i)
-        {
-            return (Form::Short, changed);
-        }
-        let (_, at, form, _) = self.slot(i);
-        (form, &self.bytes[at..])
-    }
-
-    /// Entries.
-    #[inline]
-    #[must_use]
-    pub fn count(&self) -> usize {
-        self.slots.len()
-    }
-
-    /// What all keys begin with.
-    #[must_use]
-    pub fn prefix(&self) -> &'a [u8] {
-        self.prefix
-    }
-
-    /// 0 for a leaf.
-    #[inline]
-    #[must_use]
-    pub fn level(&self) -> u8 {
-        self.bytes[LEVEL]
-    }
-
-    /// Checkpoint that wrote the page.
-    #[must_use]
-    pub fn birth(&self) -> u64 {
-        u64_at(self.bytes, BIRTH)
-    }
-
-    /// Bytes in use.
-    #[must_use]
-    pub fn used_bytes(&self) -> u32 {
-        u32_at(self.bytes, USED)
-    }
-
-    /// Whether the page has several blocks.
-    pub(crate) fn is_wide(&self) -> bool {
-        self.bytes.len() > BLOCK_BYTES
-    }
-
-    /// Hint, offset, form, and the key's stored bytes.
-    #[inline]
-    fn slot(&self, i: usize) -> (u32, usize, Form, usize) {
-        let slot = u64::from_le_bytes(self.slots[i]);
-        let (form, key_bytes) = Form::of_slot((slot >> 48) as u16);
-        (slot as u32, (slot >> 32) as u16 as usize, form, key_bytes)
-    }
-
-    /// The form of entry `i`; and its fixed part, its key's stored bytes, and what follows them.
-    #[inline]
-    pub(crate) fn entry(&self, i: usize) -> (Form, [&'a [u8]; 3]) {
-        let (_, at, form, key_bytes) = self.slot(i);
-        let end =
-            if i + 1 < self.count() { self.slot(i + 1).1 } else { self.used_bytes() as usize };
-        let (fixed, rest) = self.bytes[at..end].split_at(form.fixed_bytes(self.level()));
-        let (key, tail) = rest.split_at(key_bytes);
-        (form, [fixed, key, tail])
-    }
-
-    /// The separator of child `i` after the prefix.
-    #[inline]
-    #[must_use]
-    pub fn suffix(&self, i: usize) -> &'a [u8] {
-        assert!(self.level() > 0, "a leaf's keys are not contiguous");
-        self.entry(i).1[1]
-    }
-
-    /// The key (or separator) of entry `i` after the prefix.
-    #[inline]
-    fn suffix_parts(&self, i: usize) -> [&'a [u8]; 3] {
-        let (form, [fixed, key, tail]) = self.entry(i);
-        if !form.has_spans() {
-            return [key, &[], &[]];
-        }
-        let [partition, sort] = entry::spanned(fixed, tail, self.prefix.len()).expect("validated");
-        [key, partition, sort]
-    }
-
-    /// Appends the whole key (or separator) of entry `i`.
-    pub fn key_into(&self, i: usize, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.prefix);
-        self.suffix_parts(i).iter().for_each(|part| out.extend_from_slice(part));
-    }
-
-    /// Calls `with` for the key of entry `i`, without allocating.
-    pub(crate) fn with_key<T>(&self, i: usize, with: impl FnOnce(&[u8]) -> T) -> T {
-        let [stored, partition, sort] = self.suffix_parts(i);
-        let parts = [self.prefix, stored, partition, sort];
-        let key_bytes: usize = parts.iter().map(|part| part.len()).sum();
-        let key: &mut [u8] =
-            if key_bytes <= 128 { &mut [0; 128] } else { &mut [0; ENCODED_KEY_BYTES_MAX] };
-        let mut at = 0;
-        for part in parts {
-            put(key, at, part);
-            at += part.len();
-        }
-        with(&key[..at])
-    }
-
-    /// Orders entry `i` against `key`.
-    #[must_use]
-    pub fn compare(&self, i: usize, key: &[u8]) -> Ordering {
-        let common = self.prefix.len().min(key.len());
-        self.prefix[..common].cmp(&key[..common]).then_with(|| {
-            if key.len() < self.prefix.len() {
-                Ordering::Greater
-            } else {
-                compare_parts(self.suffix_parts(i), &key[common..])
-            }
-        })
-    }
-
-    /// The place of `key`: Ok(i) if entry `i` has it, Err(i) if it would stand before entry `i`.
-    #[inline]
-    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        self.resolve(key, self.near(key))
-    }
-
-    /// The first half of a search, which reads the slots alone: no entry before this place has the
-    /// key. [`PageView::resolve`] goes on from there, at the entry.
-    #[inline]
-    #[must_use]
-    pub fn near(&self, key: &[u8]) -> usize {
-        let Some(rest) = self.after_prefix(key) else {
-            return if key < self.prefix { 0 } else { self.count() };
-        };
-        let hint = hint_of(rest);
-        // The number of slots with a smaller hint, without branches that a random key would miss.
-        let mut low = 0;
-        let mut size = self.slots.len();
-        while size > 1 {
-            let half = size / 2;
-            let smaller = self.slot(low + half - 1).0 < hint;
-            low = select_unpredictable(smaller, low + half, low);
-            size -= half;
-        }
-        low + usize::from(size == 1 && self.slot(low).0 < hint)
-    }
-
-    /// The key without the page's prefix, if it has that.
-    #[inline]
-    fn after_prefix<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
-        // A few bytes as a rule, for which a comparison of any length is a long way round.
-        if let (1..=8, Some(key_head)) = (self.prefix.len(), key.first_chunk()) {
-            let prefix_at = HEADER_BYTES + self.slots.len() * SLOT_BYTES;
-            if let Some(prefix_head) = self.bytes[prefix_at..].first_chunk() {
-                let differ = u64::from_le_bytes(*key_head) ^ u64::from_le_bytes(*prefix_head);
-                let beyond = 64 - 8 * self.prefix.len() as u32;
-                return (differ << beyond == 0).then(|| &key[self.prefix.len()..]);
-            }
-        }
-        key.strip_prefix(self.prefix)
-    }
-
-    /// The bytes of the entry at a place from [`PageView::near`], and what follows it.
-    #[inline]
-    #[must_use]
-    pub fn from_entry(&self, place: usize) -> &'a [u8] {
-        if place == self.count() { &[] } else { &self.bytes[self.slot(place).1..] }
-    }
-
-    /// The second half of a search.
-    #[inline]
-    pub fn resolve(&self, key: &[u8], near: usize) -> Result<usize, usize> {
-        let mut low = near;
-        let Some(rest) = self.after_prefix(key) else { return Err(low) };
-        let hint = hint_of(rest);
-        if low == self.count() || self.slot(low).0 != hint {
-            return Err(low);
-        }
-        // Usually one or two entries share a hint; long runs of equal hints are halved.
-        let mut high = self.count();
-        let mut step = 1;
-        while low + step < high {
-            if self.slot(low + step).0 != hint {
-                high = low + step;
-                break;
-            }
-            step *= 2;
-        }
-        while low < high {
-            let middle = low + (high - low) / 2;
-            let order = self
-                .slot(middle)
-                .0
-                .cmp(&hint)
-                .then_with(|| compare_parts(self.suffix_parts(middle), rest));
-            match order {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => high = middle,
-            }
-        }
-        Err(low)
-    }
-
-    /// Index of the child whose range has `key`: the last whose separator is not greater, or the
-    /// first child.
-    #[inline]
-    #[must_use]
-    pub fn child_index(&self, key: &[u8]) -> usize {
-        self.child_at(self.search(key))
-    }
-
-    /// As [`PageView::child_index`], of what a search found.
-    #[inline]
-    #[must_use]
-    pub fn child_at(&self, found: Result<usize, usize>) -> usize {
-        match found {
-            Ok(i) => i,
-            Err(i) => i.saturating_sub(1),
-        }
-    }
-
-    /// Child `i` of an interior page.
-    #[inline]
-    #[must_use]
-    pub fn child(&self, i: usize) -> ChildRef {
-        let (form, bytes) = self.reference(i);
-        entry::child(form, bytes)
-    }
-
-    /// Page of child `i`, without its totals.
-    #[inline]
-    #[must_use]
-    pub fn child_page(&self, i: usize) -> PageRef {
-        let (form, bytes) = self.reference(i);
-        entry::child_page(form, bytes)
-    }
-
-    /// Content digest of leaf entry `i`, if the entry has it.
-    #[must_use]
-    pub fn stored_digest(&self, i: usize) -> Option<u128> {
-        let (_, at, form, _) = self.slot(i);
-        (form == Form::Full).then(|| u128_at(self.bytes, at))
-    }
-
-    /// Content digest of leaf entry `i`. It may have to hash the item.
-    #[must_use]
-    pub fn digest(&self, i: usize) -> u128 {
-        let hash = || self.with_key(i, |key| Digest::of(key, self.entry(i).1[2]).0);
-        self.stored_digest(i).unwrap_or_else(hash)
-    }
-
-    /// Item of leaf entry `i`.
-    #[inline]
-    #[must_use]
-    pub fn value(&self, i: usize) -> Value<'a> {
-        debug_assert!(self.level() == 0);
-        let (form, [fixed, _, bytes]) = self.entry(i);
-        let length = if form == Form::Full { u32_at(fixed, 16) } else { 0 };
-        if length & OVERFLOW_BIT == 0 {
-            return Value::Inline(bytes);
-        }
-        Value::Overflow(OverflowRef {
-            page: PageRef {
-                id: u64_at(bytes, 0),
-                crc: u32_at(bytes, 8),
-                blocks: u16_at(bytes, 12),
-                level: LEVEL_OVERFLOW,
-            },
-            item_bytes: length & !OVERFLOW_BIT,
-        })
-    }
-
-    /// What the page's entries sum up to.
-    #[must_use]
-    pub fn totals(&self) -> Totals {
-        let mut totals = Totals::default();
-        (0..self.count()).for_each(|i| totals.add(&self.totals_of(i)));
-        totals
-    }
-
-    /// What entry `i` holds.
-    #[must_use]
-    pub fn totals_of(&self, i: usize) -> Totals {
-        if self.level() > 0 {
-            return self.child(i).totals;
-        }
-        self.with_key(i, |key| Totals::of(key, self.value(i).item_bytes(), self.digest(i)))
-    }
 }
 
 /// The item in a validated overflow extent.

@@ -122,7 +122,7 @@ impl ReadAhead {
                 self.requests.extend(Some(page).filter(|page| !cache.expects(page)));
                 return None;
             };
-            let view = PageView::new(bytes).patched(patch);
+            let view = PageView::new(bytes, patch);
             let index = view.child_index(key);
             if index + 1 < view.count() {
                 self.upper.clear();
@@ -137,7 +137,7 @@ impl ReadAhead {
                         (is_full && has_space && !cache.expects(&next.page)).then_some(next.page);
                 }
             }
-            (page, patch) = (view.child_page(index), view.patch_of(index));
+            (page, patch) = view.descend(index);
         }
         std::mem::swap(&mut ahead.next_key, &mut self.upper);
         ahead.is_at_end = is_last;

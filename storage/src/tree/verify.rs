@@ -35,6 +35,12 @@ pub enum Damage {
         /// What the page gives.
         found: Totals,
     },
+    /// The page's parent has a patch for it that is not of this page.
+    #[error("page {}: its parent's patch does not fit it", page.id)]
+    Patch {
+        /// Which page.
+        page: PageRef,
+    },
     /// A key outside the range that the page's ancestors give it.
     #[error("page {}: entry {entry} is outside the page's key range", page.id)]
     OutOfRange {
@@ -142,7 +148,10 @@ where
     ) {
         let page = &child.page;
         let Some(buf) = self.page(page) else { return };
-        let view = PageView::new(&buf).patched(patch);
+        let view = PageView::new(&buf, patch);
+        if !view.fits_patch() {
+            return self.report.damages.push(Damage::Patch { page: *page });
+        }
         self.report.patched_pages += u64::from(!patch.is_empty());
         self.report.used_bytes += u64::from(view.used_bytes());
         self.report.version_1_pages += u64::from(PageVersion::of(&buf) == PageVersion::V1);

@@ -37,10 +37,9 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     let (mut page, mut patch) = (root.page, &[][..]);
     loop {
         let Some(bytes) = cache.get(&page) else { return Lookup::Missing(page) };
-        let view = PageView::new(bytes);
+        let view = PageView::new(bytes, patch);
         if page.level > 0 {
-            let index = view.child_index(key);
-            (page, patch) = (view.patched(patch).child_page(index), view.patch_of(index));
+            (page, patch) = view.descend(view.child_index(key));
             continue;
         }
         return in_leaf(&view, view.search(key));
@@ -84,10 +83,10 @@ pub fn keys_near(
 }
 
 fn cached_leaf<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Option<PageView<'c>> {
-    let mut view = PageView::new(cache.peek(&tree.root?.page)?).patched(&[]);
+    let mut view = PageView::new(cache.peek(&tree.root?.page)?, &[]);
     while view.level() > 0 {
-        let index = view.child_index(key);
-        view = PageView::new(cache.peek(&view.child_page(index))?).patched(view.patch_of(index));
+        let (page, patch) = view.descend(view.child_index(key));
+        view = PageView::new(cache.peek(&page)?, patch);
     }
     Some(view)
 }
@@ -123,10 +122,10 @@ pub fn lookup_together<'c>(
         let mut views = [None; TOGETHER_MAX];
         let mut places = [0; TOGETHER_MAX];
         cache.touch(going[..len].iter().map(|(_, page)| page));
-        for (view, (_, page)) in views.iter_mut().zip(&going[..len]) {
+        for (view, (i, page)) in views.iter_mut().zip(&going[..len]) {
             let bytes = cache.get(page);
             touch_lines(bytes.unwrap_or_default(), SEARCHED_BYTES);
-            *view = bytes.map(PageView::new);
+            *view = bytes.map(|bytes| PageView::new(bytes, patches[*i]));
         }
         for ((place, view), (i, _)) in places.iter_mut().zip(&views[..len]).zip(&going) {
             if let Some(view) = view {
@@ -145,9 +144,8 @@ pub fn lookup_together<'c>(
             };
             let place = view.resolve(wanted[i].1, places[at]);
             if page.level > 0 {
-                let index = view.child_at(place);
-                going[still] = (i, view.patched(patches[i]).child_page(index));
-                patches[i] = view.patch_of(index);
+                let (child, patch) = view.descend(view.child_at(place));
+                (going[still], patches[i]) = ((i, child), patch);
                 still += 1;
             } else {
                 found[i] = in_leaf(view, place);
@@ -281,7 +279,7 @@ impl Cursor {
                 self.positioned = false;
                 return Step::Missing(page);
             };
-            let view = PageView::new(bytes);
+            let view = PageView::new(bytes, &[]);
             let entry = match self.direction {
                 Direction::Forward => (index < view.count()).then_some(index),
                 Direction::Backward => index.checked_sub(1),
@@ -352,7 +350,7 @@ impl Cursor {
     }
 
     /// A view of `page`, which is at `depth` of the path. A page of level 1 (a parent of leaves) may have outdated
-    /// references to its leaves. Its own parent then holds the newer references as a *patch*, which this function
+    /// entries. Its own parent then holds the changes as a *patch*, which this function
     /// applies. If the page or its parent is not cached, the error names the missing page.
     fn view<'c>(
         &self,
@@ -362,11 +360,11 @@ impl Cursor {
     ) -> Result<PageView<'c>, PageRef> {
         let patch = match self.path[..depth].last().filter(|_| page.level == 1) {
             Some(&(parent, index)) => {
-                PageView::new(cache.peek(&parent).ok_or(parent)?).patch_of(index)
+                PageView::new(cache.peek(&parent).ok_or(parent)?, &[]).patch_of(index)
             }
             None => &[],
         };
-        Ok(PageView::new(cache.get(&page).ok_or(page)?).patched(patch))
+        Ok(PageView::new(cache.get(&page).ok_or(page)?, patch))
     }
 
     /// Goes to the next leaf in the cursor's direction; false if there is none.
@@ -422,8 +420,8 @@ impl Cursor {
     #[must_use]
     pub fn key_of_missing(&self, cache: &PageCache) -> Vec<u8> {
         let mut key = self.lower.clone();
-        let parents = self.path.iter().map_while(|(page, index)| Some((cache.get(page)?, *index)));
-        for (view, index) in parents.map(|(bytes, index)| (PageView::new(bytes), index)) {
+        for (depth, &(page, index)) in self.path.iter().enumerate() {
+            let Ok(view) = self.view(cache, depth, page) else { break };
             if view.level() > 0 && index > 0 && view.compare(index, &key).is_gt() {
                 key.clear();
                 view.key_into(index, &mut key);

@@ -11,7 +11,7 @@ use forebay_net::client::{Client, Item, KeySchema, KeyType};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf};
 use forebay_storage::store::catalog::{CatalogEntry, catalog_group, dropped_subtree};
 use forebay_storage::superblock;
-use forebay_storage::tree::page::{self, PageVersion, PageView};
+use forebay_storage::tree::page::{self, PageView};
 use forebay_storage::tree::{PageRef, Subtree, Value};
 
 use crate::support::nodes::wait_for;
@@ -34,14 +34,13 @@ impl Pages {
         self.read(at.id, at.blocks).filter(|it| page::validate(it, &at, self.1).is_ok())
     }
 
-    /// Visits each key and value. Returns whether a page of version 3 has a patch.
+    /// Visits each key and value. Returns whether a page of level 2 has a patch.
     fn walk(&self, tree: &Subtree, visit: &mut dyn FnMut(&[u8], &[u8])) -> bool {
         let Some(bytes) = self.page(tree.root.page) else { return false };
-        let (view, mut has_patch) = (PageView::new(&bytes).patched(&tree.patch), false);
+        let (view, mut has_patch) = (PageView::new(&bytes, &tree.patch), false);
         for at in 0..view.count() {
             if view.level() > 0 {
-                has_patch |=
-                    PageVersion::of(&bytes) == PageVersion::V3 && !view.patch_of(at).is_empty();
+                has_patch |= view.level() == 2 && !view.patch_of(at).is_empty();
                 has_patch |= self.walk(&view.subtree(at), visit);
                 continue;
             }

@@ -161,6 +161,9 @@ impl Control {
             groups.store.checkpointer.allow_background_freeing();
             groups.store.pages.allow_version_3();
         }
+        if topology.version >= ClusterVersion::PAGES_V4 {
+            groups.store.pages.allow_version_4();
+        }
         if let Some(address) = topology.native(replication.me().peer) {
             groups.tables.publish_at(address);
         }

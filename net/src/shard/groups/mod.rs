@@ -83,7 +83,7 @@ impl Groups {
             store.groups.set_standalone();
             store.holes.allow(true);
             store.checkpointer.allow_background_freeing();
-            store.pages.allow_version_3();
+            store.pages.allow_version_4();
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });

@@ -123,17 +123,17 @@ impl Reclaimer {
     /// Moves the next page and its extents to the batch, unless it has yet to be read.
     fn take_page(&mut self, pages: &mut PageStore) -> Option<PageRef> {
         let page = self.next_page()?;
-        let view = pages.cache().peek(&page).map(PageView::new);
-        if view.is_none() && !self.is_lost(page, pages) {
+        let bytes = pages.cache().peek(&page);
+        if bytes.is_none() && !self.is_lost(page, pages) {
             return None;
         }
         let patch = self.subtrees.pop_back()?.patch;
         self.failed.remove(&page.id);
         // Blocks that only a lost page refers to stay allocated.
-        if let Some(view) = view {
+        if let Some(view) = bytes.map(|bytes| PageView::new(bytes, &patch)) {
             for index in 0..view.count() {
                 if page.level > 0 {
-                    self.subtrees.push_back(view.patched(&patch).subtree(index));
+                    self.subtrees.push_back(view.subtree(index));
                 } else if let Value::Overflow(extent) = view.value(index) {
                     self.add_to_batch(extent.page);
                 }

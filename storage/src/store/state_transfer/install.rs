@@ -540,7 +540,7 @@ impl SnapshotReceiver {
             };
             let patch = stack.pop().expect("it has this page").patch;
             install.old_pages.push((page.id, page.blocks));
-            let view = PageView::new(bytes).patched(&patch);
+            let view = PageView::new(bytes, &patch);
             for index in 0..view.count() {
                 if page.level > 0 {
                     stack.push(view.subtree(index));

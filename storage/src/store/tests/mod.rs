@@ -308,7 +308,8 @@ struct Rig {
     next_item: u64,
     /// Free blocks are taken from the file's start, so that what may be reused is.
     eager: bool,
-    /// The store writes format 13, with pages of version 1, up to this checkpoint. Version 3 begins at three times that.
+    /// The store writes format 13, with pages of version 1, up to this checkpoint. Versions 3 and 4 begin at three and
+    /// four times that.
     version_2_from: u64,
 }
 
@@ -392,6 +393,9 @@ impl Rig {
             self.store.pages.allow_version_2();
             if self.store.checkpointer.number() >= 3 * self.version_2_from {
                 self.store.pages.allow_version_3();
+            }
+            if self.store.checkpointer.number() >= 4 * self.version_2_from {
+                self.store.pages.allow_version_4();
             }
             self.store.checkpointer.allow_background_freeing();
         }

@@ -462,7 +462,7 @@ impl Three {
         if node.store.checkpointer.number() >= [0, 4, u64::MAX][index] {
             node.store.pages.allow_version_2();
             if node.store.checkpointer.number() >= 10 * index as u64 {
-                node.store.pages.allow_version_3();
+                node.store.pages.allow_version_4();
             }
             node.store.checkpointer.allow_background_freeing();
         }

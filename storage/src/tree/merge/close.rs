@@ -80,7 +80,7 @@ impl Merge {
         let [.., parent, open] = &mut self.open[..] else { return false };
         let page = open.child.page;
         // Both halves of a split must let go of a page on their border, and the page mover relies on rewrites.
-        if open.cut != Cut::default() || space.is_beyond_boundary(page.id) {
+        if open.frame.is_none() || open.cut != Cut::default() || space.is_beyond_boundary(page.id) {
             return false;
         }
         let old = (page, &open.view(cache));

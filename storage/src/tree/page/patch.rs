@@ -1,39 +1,201 @@
-//! *Patches*: a page of level 2 holds the changed leaf references of its children, so that a rewritten leaf does not
-//! cost a rewritten parent.
+//! *Patches*: a page of level 2 holds the changes of its children's entries, so that a rewritten leaf does not cost a
+//! rewritten parent.
 //!
 //! ```text
-//!   level 2    [ A + (1: b') │ D ]       the entry has A's checksum, and the totals with the patch
-//!   level 1    [ a  b  c ]               page A stays as it is; its reference to b is stale
-//!   level 0      a  b' c
+//!   level 2    [ A + (replace 1: b', insert before 2: x) │ D ]    A's checksum, and the totals with the patch
+//!   level 1    [ a  b     c ]                                     page A stays as it is; its reference to b is stale
+//!   level 0      a  b' x  c
 //! ```
 //!
-//! A patch only replaces references. If a separator changes, or too many references do, the merge rewrites the page
-//! of level 1. That takes the block that the same change would take without patches, so nothing is reserved for it.
+//! The merge rewrites the page of level 1 if its patch would be too long, or if it would split or join the page
+//! anyway. That takes the blocks that the same change would take without patches, so nothing is reserved for it.
 //!
-//! A patch follows its entry's key. For each reference, in ascending order, it has the child's index in one byte and
-//! the reference in its short form.
+//! A patch follows its entry's key, and lists *edits* in the order of the entries. In version 3, each edit replaces a
+//! reference: it has the stored entry's index in one byte, and the reference in its short form. Version 4 can also
+//! insert and remove entries, as when leaves split, join or share their entries. Its patch begins with the byte 255,
+//! which is no index, because no page has that many children. Each of its edits has these fields:
 //!
-//! **Rule (patches).** Every walk reads a page of level 1 [with its patch](super::PageView::patched). A stale
+//! | bytes | field | in |
+//! |---|---|---|
+//! | 1 | the stored entry's index; an insert's separator is between that entry's and the previous one's | all |
+//! | 1 | kind: 0 insert, 1 replace, 2 remove | all |
+//! | 1 + n | n, and the separator without the page's prefix | insert |
+//! | 32 | the reference in its short form | insert, replace |
+//!
+//! **Rule (patches).** Every walk reads a page of level 1 [with its patch](super::PageView::new). A stale
 //! reference names blocks that are free or reused.
 
+use super::PageVersion;
 use super::entry::{Form, SHORT_CHILD_BYTES, checked_child};
 
-pub(crate) const CHANGE_BYTES: usize = 1 + SHORT_CHILD_BYTES;
-/// More references would save few writes, and the larger level 2 would displace level 1 from the cache.
-pub(crate) const CHANGES_MAX: usize = 6;
+/// The longest patch of version 3: six references.
+const V3_BYTES_MAX: usize = 6 * (1 + SHORT_CHILD_BYTES);
+/// A longer patch would save few writes, and the larger level 2 would displace level 1 from the cache.
+pub(crate) const BYTES_MAX: usize = 400;
+const V4_FIRST_BYTE: u8 = 255;
 
-/// The reference that replaces child `index`.
-#[inline]
-pub(super) fn find(patch: &[u8], index: usize) -> Option<&[u8]> {
-    let mut changes = patch.as_chunks::<CHANGE_BYTES>().0.iter();
-    changes.find(|change| usize::from(change[0]) == index).map(|change| &change[1..])
+/// What an edit does. Edits of one index are in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Insert = 0,
+    Replace = 1,
+    Remove = 2,
 }
 
-/// Whether these bytes can be the patch of a page of `level`.
-pub(crate) fn is_valid(patch: &[u8], level: u8) -> bool {
-    let (changes, rest) = patch.as_chunks::<CHANGE_BYTES>();
-    rest.is_empty()
-        && changes.len() <= if level == 1 { CHANGES_MAX } else { 0 }
-        && changes.is_sorted_by(|left, right| left[0] < right[0])
-        && changes.iter().all(|change| checked_child(Form::Short, &change[1..]).is_some())
+/// One change of a page's entries. The fields that its kind lacks are ignored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Edit<'a> {
+    pub(crate) index: usize,
+    pub(crate) kind: Kind,
+    pub(crate) suffix: &'a [u8],
+    pub(crate) reference: &'a [u8],
+}
+
+impl Edit<'_> {
+    /// Removes the stored entry `index`.
+    pub(crate) fn remove(index: usize) -> Edit<'static> {
+        Edit { index, kind: Kind::Remove, suffix: &[], reference: &[] }
+    }
+
+    /// The first stored entry after the edit.
+    pub(super) fn next_index(&self) -> usize {
+        self.index + usize::from(self.kind != Kind::Insert)
+    }
+}
+
+/// The edits of a patch. It ends early at bytes that are no edit.
+pub(super) struct Edits<'a> {
+    rest: &'a [u8],
+    is_v4: bool,
+}
+
+#[inline]
+pub(super) fn edits(patch: &[u8]) -> Edits<'_> {
+    let v4 = patch.strip_prefix(&[V4_FIRST_BYTE]);
+    Edits { rest: v4.unwrap_or(patch), is_v4: v4.is_some() }
+}
+
+impl<'a> Iterator for Edits<'a> {
+    type Item = Edit<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Edit<'a>> {
+        let mut rest = self.rest;
+        let mut edit = Edit::remove((*rest.split_off_first()?).into());
+        edit.kind = match if self.is_v4 { *rest.split_off_first()? } else { 1 } {
+            0 => Kind::Insert,
+            1 => Kind::Replace,
+            2 => Kind::Remove,
+            _ => return None,
+        };
+        if edit.kind == Kind::Insert {
+            let bytes = usize::from(*rest.split_off_first()?);
+            edit.suffix = rest.split_off(..bytes)?;
+        }
+        if edit.kind != Kind::Remove {
+            edit.reference = rest.split_off(..SHORT_CHILD_BYTES)?;
+        }
+        self.rest = rest;
+        Some(edit)
+    }
+}
+
+/// Appends an edit. None if a patch of this version cannot hold it.
+pub(crate) fn push(patch: &mut Vec<u8>, edit: Edit<'_>, version: PageVersion) -> Option<()> {
+    let index = u8::try_from(edit.index).ok().filter(|index| *index != V4_FIRST_BYTE)?;
+    if version < PageVersion::V4 {
+        patch.push(index);
+        patch.extend_from_slice(edit.reference);
+        return (edit.kind == Kind::Replace && patch.len() <= V3_BYTES_MAX).then_some(());
+    }
+    patch.extend(patch.is_empty().then_some(V4_FIRST_BYTE));
+    patch.extend([index, edit.kind as u8]);
+    if edit.kind == Kind::Insert {
+        patch.push(edit.suffix.len().try_into().ok()?);
+        patch.extend_from_slice(edit.suffix);
+    }
+    if edit.kind != Kind::Remove {
+        patch.extend_from_slice(edit.reference);
+    }
+    (patch.len() <= BYTES_MAX).then_some(())
+}
+
+/// Where an entry of a patched page is.
+pub(super) enum Found<'a> {
+    /// In the page. The next `run` entries, this one included, follow each other there.
+    Stored { index: usize, run: usize },
+    /// In this edit.
+    Edited(Edit<'a>),
+}
+
+/// Finds entry `i` of the patched page.
+#[inline]
+pub(super) fn find(patch: &[u8], i: usize) -> Found<'_> {
+    let (mut next, mut left) = (0, i);
+    for edit in edits(patch) {
+        let unedited = edit.index - next;
+        if left < unedited {
+            return Found::Stored { index: next + left, run: unedited - left };
+        }
+        (next, left) = (edit.next_index(), left - unedited);
+        if edit.kind != Kind::Remove {
+            let Some(after) = left.checked_sub(1) else { return Found::Edited(edit) };
+            left = after;
+        }
+    }
+    Found::Stored { index: next + left, run: usize::MAX }
+}
+
+/// The entries of a patched page that stores `stored`.
+#[inline]
+pub(super) fn count(patch: &[u8], stored: usize) -> usize {
+    edits(patch).fold(stored, |count, edit| match edit.kind {
+        Kind::Insert => count + 1,
+        Kind::Replace => count,
+        Kind::Remove => count - 1,
+    })
+}
+
+/// Turns what a search has `found` among the stored entries into a place in the patched page. `suffix` is the key
+/// without the page's prefix.
+#[inline]
+pub(super) fn search(
+    patch: &[u8],
+    suffix: &[u8],
+    found: Result<usize, usize>,
+) -> Result<usize, usize> {
+    let (Ok(stored) | Err(stored)) = found;
+    let (mut place, mut is_equal) = (stored, found.is_ok());
+    for edit in edits(patch).take_while(|edit| edit.index <= stored) {
+        match edit.kind {
+            Kind::Insert if edit.index < stored => place += 1,
+            Kind::Insert => match edit.suffix.cmp(suffix) {
+                std::cmp::Ordering::Less => place += 1,
+                std::cmp::Ordering::Equal => return Ok(place),
+                std::cmp::Ordering::Greater => break,
+            },
+            Kind::Replace => {}
+            Kind::Remove if edit.index < stored => place -= 1,
+            Kind::Remove => is_equal = false,
+        }
+    }
+    if is_equal { Ok(place) } else { Err(place) }
+}
+
+/// Whether a page of `version` can hold these bytes as the patch of a child of `level`.
+pub(crate) fn is_valid(patch: &[u8], level: u8, version: PageVersion) -> bool {
+    let mut edits = edits(patch);
+    let (since, bytes_max) =
+        if edits.is_v4 { (PageVersion::V4, BYTES_MAX) } else { (PageVersion::V3, V3_BYTES_MAX) };
+    let mut next = 0;
+    let is_sound = |edit: Edit<'_>| {
+        std::mem::replace(&mut next, edit.next_index()) <= edit.index
+            && (edit.kind == Kind::Remove || checked_child(Form::Short, edit.reference).is_some())
+    };
+    patch.is_empty()
+        || level == 1
+            && version >= since
+            && patch.len() <= bytes_max
+            && edits.all(is_sound)
+            && edits.rest.is_empty()
 }

@@ -84,7 +84,7 @@ impl Store {
     /// Formats an empty device.
     pub(super) fn create(cache_bytes: usize, seed: u64) -> Store {
         let mut store = Store::create_v1(cache_bytes, seed);
-        store.cache.raise_page_version(PageVersion::V3);
+        store.cache.raise_page_version(PageVersion::V4);
         store
     }
 

@@ -93,11 +93,8 @@ fn run_against_model(keys: Keys, seed: u64, rounds: usize) {
     let mut model = Model::new();
     for round in 0..rounds {
         if round >= seed as usize % 3 * rounds / 3 {
-            store.cache.raise_page_version(if round < rounds / 2 {
-                page::PageVersion::V2
-            } else {
-                page::PageVersion::V3
-            });
+            use page::PageVersion::{V2, V3, V4};
+            store.cache.raise_page_version([V2, V2, V3, V4, V4][5 * round / rounds]);
         }
         let most = [5, 60, 600][random.below(3)];
         let size = 1 + random.below(most);

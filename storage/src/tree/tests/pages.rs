@@ -8,6 +8,7 @@ use crate::block::{BLOCK_BYTES, OpId, ShardFile};
 use crate::cache::{ReadError, ReadStart};
 use crate::sim_disk::{Fault, SimRandom};
 use crate::tree::build::{Builder, Fill};
+use crate::tree::page::patch::{Edit, Kind};
 use crate::tree::page::{self, PageError, PageVersion, PageView, Place};
 use crate::tree::{ChildRef, LEVEL_OVERFLOW, OverflowRef, PageRef, Totals, TreeRef, Value};
 
@@ -33,7 +34,7 @@ fn small_leaf() -> (Vec<u8>, ChildRef) {
 #[test]
 fn golden_bytes_of_each_kind_of_page() {
     let (leaf, child) = small_leaf();
-    let used = PageView::new(&leaf).used_bytes() as usize;
+    let used = PageView::new(&leaf, &[]).used_bytes() as usize;
     assert_eq!(
         hex(&leaf[..used]),
         "d4f7ca74464270670101010003000200550000000000000009000000000000007d000000030000000000656c3b00020063616f725400050061707011000000000000000000000000000000030000006c657265642200000000000000000000000000000088130080726f6163687700000000000000ddccbbaa02000000"
@@ -48,7 +49,7 @@ fn golden_bytes_of_each_kind_of_page() {
     let mut interior = vec![0xee; BLOCK_BYTES];
     let plan = builder.plan(Fill::Even);
     let root = builder.cut(plan, PLACE, &mut interior, &mut Vec::new());
-    let used = PageView::new(&interior).used_bytes() as usize;
+    let used = PageView::new(&interior, &[]).used_bytes() as usize;
     assert_eq!(
         hex(&interior[..used]),
         "471cd06c4642706701020100030002005500000000000000090000000000000099000000000001000000000038000000000000626800010055000000000000000200000000000000981300000000000033000000000000000000000000000000d4f7ca740100000056000000000000000200000000000000981300000000000033000000000000000000000000000000d4f7ca740100000062"
@@ -102,7 +103,7 @@ fn version_2_pages() -> [(Vec<u8>, ChildRef); 3] {
 fn golden_bytes_of_version_2() {
     let found = version_2_pages().map(|(bytes, child)| {
         assert_eq!(page::validate(&bytes, &child.page, SHARD), Ok(()));
-        let view = PageView::new(&bytes).patched(&[]);
+        let view = PageView::new(&bytes, &[]);
         assert_eq!((view.totals(), child.wide_leaves), (child.totals, child.page.level.into()));
         hex(&bytes[..view.used_bytes() as usize])
     });
@@ -137,7 +138,7 @@ fn search_finds_what_a_sorted_list_finds() {
         assert_eq!(plan.entries, keys.len());
         let child = builder.cut(plan, PLACE, &mut bytes, &mut Vec::new());
         assert_eq!(page::validate(&bytes, &child.page, SHARD), Ok(()));
-        let view = PageView::new(&bytes).patched(&[]);
+        let view = PageView::new(&bytes, &[]);
         for _ in 0..100 {
             let mut wanted = key(&mut random);
             if random.chance(1, 8) {
@@ -218,8 +219,22 @@ fn patch(indexes: &[u8]) -> Vec<u8> {
     indexes.iter().flat_map(|index| [&[*index], &reference[..]].concat()).collect()
 }
 
+/// Inserts "ab" before entry 1, removes that, and replaces entry 2.
+fn edits() -> Vec<u8> {
+    let (reference, mut patch) = (&patch(&[0])[1..], Vec::new());
+    for (index, kind) in [(1, Kind::Insert), (1, Kind::Remove), (2, Kind::Replace)] {
+        let edit = Edit { kind, suffix: b"ab", reference, ..Edit::remove(index) };
+        page::patch::push(&mut patch, edit, PageVersion::V4).unwrap();
+    }
+    patch
+}
+
 fn page_with_patch(patch: &[u8]) -> (Vec<u8>, ChildRef) {
-    let (mut builder, (mut bytes, leaf)) = (Builder::new(2, PageVersion::V3), small_leaf());
+    patched_page(PageVersion::V3, patch)
+}
+
+fn patched_page(version: PageVersion, patch: &[u8]) -> (Vec<u8>, ChildRef) {
+    let (mut builder, (mut bytes, leaf)) = (Builder::new(2, version), small_leaf());
     builder.push_child(
         [b"", b""],
         &ChildRef { page: PageRef { level: 1, ..leaf.page }, ..leaf },
@@ -232,7 +247,7 @@ fn page_with_patch(patch: &[u8]) -> (Vec<u8>, ChildRef) {
 #[test]
 fn golden_bytes_of_a_patch_and_malformed_ones() {
     let (bytes, root) = page_with_patch(&patch(&[4]));
-    assert_eq!((bytes[8], PageView::new(&bytes).used_bytes()), (3, 129));
+    assert_eq!((bytes[8], PageView::new(&bytes, &[]).used_bytes()), (3, 129));
     assert_eq!(
         hex(&bytes[96..129]),
         "045500000000010200d4f7ca749813000033000000000000000000000000000000"
@@ -248,6 +263,34 @@ fn golden_bytes_of_a_patch_and_malformed_ones() {
 }
 
 #[test]
+fn golden_bytes_of_a_patch_of_version_4_which_no_earlier_page_holds() {
+    let reference = hex(&patch(&[0])[1..]);
+    assert_eq!(hex(&edits()), format!("ff0100026162{reference}01020201{reference}"));
+    let is_valid = |version, patch: &[u8]| {
+        let (bytes, root) = patched_page(version, patch);
+        page::validate(&bytes, &root.page, SHARD).is_ok()
+    };
+    assert!(is_valid(PageVersion::V4, &edits()) && is_valid(PageVersion::V4, &patch(&[4])));
+    assert!(!is_valid(PageVersion::V3, &edits()));
+    let long = Vec::from_iter([255].into_iter().chain((0..200).flat_map(|index| [index, 2])));
+    for malformed in [&edits()[..20], &[255, 1, 3], &[255, 1, 2, 1, 2], &[255, 2, 2, 1, 2], &long] {
+        assert!(!is_valid(PageVersion::V4, malformed), "{malformed:?}");
+    }
+}
+
+#[test]
+fn a_patch_fits_only_a_page_that_has_its_entries_and_their_order() {
+    let fits = |separators: &[&[u8]]| {
+        let (mut builder, (mut bytes, leaf)) = (Builder::new(1, PageVersion::V4), small_leaf());
+        separators.iter().for_each(|it| builder.push_child([it, b""], &leaf, &[]));
+        builder.cut(builder.plan(Fill::Even), PLACE, &mut bytes, &mut Vec::new());
+        PageView::new(&bytes, &edits()).fits_patch()
+    };
+    assert!(fits(&[b"", b"b", b"c"]));
+    assert!(!fits(&[b"", b"b"]) && !fits(&[b"", b"a", b"aa"]) && !fits(&[b"", b"a", b"c"]));
+}
+
+#[test]
 fn mutated_pages_with_valid_checksums_never_panic() {
     let (leaf, child) = small_leaf();
     let mut builder = Builder::new(1, PageVersion::V1);
@@ -258,7 +301,7 @@ fn mutated_pages_with_valid_checksums_never_panic() {
     let root = builder.cut(plan, PLACE, &mut interior, &mut Vec::new());
     let mut pages = vec![(leaf, child), (interior, root)];
     pages.extend(version_2_pages());
-    pages.push(page_with_patch(&patch(&[1, 4])));
+    pages.extend([page_with_patch(&patch(&[1, 4])), patched_page(PageVersion::V4, &edits())]);
     let mut random = SimRandom::new(8);
     let mut accepted = 0;
     for round in 0..60_000 {
@@ -273,7 +316,7 @@ fn mutated_pages_with_valid_checksums_never_panic() {
         let expected = PageRef { crc, ..child.page };
         if page::validate(&bytes, &expected, SHARD).is_ok() {
             accepted += 1;
-            let view = PageView::new(&bytes).patched(&[]);
+            let view = PageView::new(&bytes, &[]);
             let _ = view.totals();
             for i in 0..view.count() {
                 let mut key = Vec::new();

@@ -41,7 +41,7 @@ fn merge(store: &mut Store, model: &mut Model, batch: &Batch) -> Report {
     store.verify(&tree).0
 }
 
-/// A tree that was loaded in any page version, and has patches now.
+/// A tree that was loaded in any page version, and has patches now: of version 4 too, unless 4 divides the seed.
 fn patched(seed: u64) -> (Store, Model, SimRandom) {
     let mut store = Store::create_v1(BUDGET_BYTES_MIN, seed);
     let (mut model, mut random) = (Model::new(), SimRandom::new(seed));
@@ -53,6 +53,10 @@ fn patched(seed: u64) -> (Store, Model, SimRandom) {
     // By chance, one merge can overflow most patches, and so rewrite their pages.
     let mut reports = (0..4).map(|_| merge(&mut store, &mut model, &changes(30, 0, &mut random)));
     assert!(reports.any(|it| it.patched_pages > 3), "seed {seed}");
+    if !seed.is_multiple_of(4) {
+        store.cache.raise_page_version(PageVersion::V4);
+        (0..2).for_each(|_| _ = merge(&mut store, &mut model, &changes(40, 60, &mut random)));
+    }
     (store, model, random)
 }
 
@@ -84,7 +88,7 @@ fn a_tree_with_patches_behaves_like_an_ordered_map() {
 
 #[test]
 fn a_tree_that_shrinks_to_one_patched_page_keeps_the_patch() {
-    let (mut store, mut model, _) = patched(1);
+    let (mut store, mut model, _) = patched(4);
     let mut lone = 0;
     for end in (1..100).rev() {
         let mut batch = Batch::from_iter((end..KEYS).map(|it| (key(it), None)));

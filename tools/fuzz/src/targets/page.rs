@@ -50,7 +50,7 @@ fn check(bytes: &[u8]) {
         assert_eq!(overflow_blocks(overflow_item(bytes).len()), usize::from(page.blocks));
         return;
     }
-    let view = PageView::new(bytes).patched(&[]);
+    let view = PageView::new(bytes, &[]);
     let keys = check_view(&view);
     check_walks(&page, bytes, &view, &keys);
 }

@@ -63,9 +63,12 @@ pub(super) fn show(shard: &ShardDir, id: u64, out: &mut dyn Write) -> io::Result
     }
     writeln!(out, "  page version {}", page::PageVersion::of(&buf) as u8)?;
     if reference.level == 1 {
-        writeln!(out, "  shown as stored: a patch in its parent may replace some references")?;
+        writeln!(
+            out,
+            "  shown as stored: a patch in its parent may replace, insert or remove entries"
+        )?;
     }
-    entries(&PageView::new(&buf).patched(&[]), out)?;
+    entries(&PageView::new(&buf, &[]), out)?;
     Ok(Verdict::Intact)
 }
 

@@ -177,7 +177,7 @@ fn for_each_below(
     visit: &mut Visit<'_>,
 ) -> io::Result<()> {
     let Some(buf) = intact_page(shard, page) else { return Ok(()) };
-    let view = PageView::new(&buf).patched(patch);
+    let view = PageView::new(&buf, patch);
     let mut key = Vec::new();
     for index in 0..view.count() {
         if view.level() > 0 {

@@ -146,7 +146,7 @@ fn count(
 ) -> u64 {
     let (page, patch) = (&subtree.root.page, &subtree.patch);
     let Some(buf) = read(shard, page, disk) else { return 0 };
-    let view = PageView::new(&buf).patched(patch);
+    let view = PageView::new(&buf, patch);
     let mut keys = vec![Vec::new(); view.count()];
     keys.iter_mut().enumerate().for_each(|(index, key)| view.key_into(index, key));
     let is_before_end = |key: &[u8]| end.is_none_or(|end| key < end);
@@ -185,7 +185,7 @@ fn check(
         if child.page.level == 0 {
             leaves.push(child);
         } else if let Some(buf) = read(shard, &child.page, disk) {
-            let view = PageView::new(&buf).patched(&patch);
+            let view = PageView::new(&buf, &patch);
             stack.extend((0..view.count()).map(|index| view.subtree(index)));
         } else {
             damage.pages += 1;
@@ -212,7 +212,7 @@ fn check_leaves(
     let pages: Vec<PageRef> = leaves.iter().map(|leaf| leaf.page).collect();
     read_all(shard, &pages, disk, &mut |at, bytes| match bytes {
         Some(bytes) => {
-            let view = PageView::new(bytes);
+            let view = PageView::new(bytes, &[]);
             for index in 0..view.count() {
                 if let Value::Overflow(extent) = view.value(index) {
                     extents.push(extent.page);
@@ -300,7 +300,7 @@ impl Leaves {
             let Subtree { root: ChildRef { page, .. }, patch } = self.stack.pop()?;
             self.passed.push(page);
             let Some(buf) = read(self.shard, &page, disk) else { continue };
-            let view = PageView::new(&buf).patched(&patch);
+            let view = PageView::new(&buf, &patch);
             if page.level > 0 {
                 self.stack.extend((0..view.count()).rev().map(|index| view.subtree(index)));
                 continue;
