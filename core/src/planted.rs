@@ -236,6 +236,8 @@ bugs! {
         DigestAfterTrim,
         /// The page mover writes the tree's item over a newer one in the overlay.
         MoveOlderItem,
+        /// Rule (dead entries): a merge passes an unchanged leaf on without its marks.
+        ForgetDeadEntries,
         /// The page mover never begins a pass.
         MoveNoPages,
         /// A rebuild goes on after a gap in its log, as if it had seen every entry.

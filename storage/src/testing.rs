@@ -1,4 +1,4 @@
-//! Reports tests that cannot run on this machine.
+//! Reports tests that cannot run on this machine, and chooses seeds.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -12,4 +12,12 @@ pub fn skip(why: impl Display) {
     let line = format!("SKIPPED {}: {why}\n", std::thread::current().name().unwrap_or("a test"));
     // The test harness hides what a passing test prints with `eprintln!`.
     let _ = std::io::stderr().write_all(line.as_bytes());
+}
+
+/// The seeds of a test, from `FOREBAY_SEED` or 0 on. The soak has 300.
+#[cfg(test)]
+pub(crate) fn seeds(count: u64) -> impl Iterator<Item = u64> {
+    let first = std::env::var("FOREBAY_SEED").map_or(0, |seed| seed.parse().expect("a number"));
+    let seeds = first..first + forebay_core::testing::or_soak(count, 300);
+    seeds.inspect(|seed| println!("seed {seed}"))
 }

@@ -361,7 +361,7 @@ impl Scrubber {
             return None;
         }
         if page.level == 0 {
-            let view = PageView::new(&buf, &[]);
+            let view = PageView::new(&buf, slice.path.last().map_or(&[], Level::last_patch));
             let values = (0..view.count()).map(|entry| view.value(entry));
             slice.extents.extend(values.filter_map(|value| match value {
                 Value::Overflow(extent) => Some(extent.page),

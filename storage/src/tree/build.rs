@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::key::KEY_HEADER_BYTES;
+use forebay_core::planted::{self, Bug};
 
 use super::page::entry::{self, Form};
 use super::page::patch::{self, Edit, Kind};
@@ -74,6 +75,8 @@ struct Entry {
     tail_bytes: u32,
     form: Form,
     is_from_wide_leaf: bool,
+    /// Its slot in the old leaf, unless it is new.
+    old_slot: Option<u16>,
     /// Zero in an interior page, as is the digest.
     item_bytes: u32,
     digest: u128,
@@ -213,6 +216,7 @@ impl Builder {
             tail_bytes: tail.len() as u32,
             form,
             is_from_wide_leaf: false,
+            old_slot: None,
             item_bytes: 0,
             digest: 0,
         };
@@ -262,19 +266,18 @@ impl Builder {
                 entry
             }
         };
-        entry.is_from_wide_leaf = leaf.is_wide();
+        entry.is_from_wide_leaf = leaf.blocks() > 1;
+        entry.old_slot = Some(leaf.slot_of(i) as u16);
     }
 
     /// Appends a child with its patch.
     pub(crate) fn push_child(&mut self, separator: [&[u8]; 2], child: &ChildRef, patch: &[u8]) {
-        assert!(
-            patch.is_empty() || self.version >= PageVersion::V3,
-            "reading it raised the version"
-        );
+        let since = if self.level == 1 { PageVersion::V4 } else { PageVersion::V3 };
+        assert!(patch.is_empty() || self.version >= since, "reading it raised the version");
         debug_assert!(self.level == child.page.level + 1);
         let at = self.push_key(separator);
         match entry::encode_short_child(child).filter(|_| self.version > PageVersion::V1) {
-            Some(short) => self.push(at, Form::Short, &short, &[]),
+            Some(short) => self.push(at, Form::Short, &short, patch),
             None => self.push(at, Form::Full, &page::encode_child(child), patch),
         };
     }
@@ -289,7 +292,8 @@ impl Builder {
             return self.push_child(separator, &entry::child(form, reference), patch);
         }
         let at = self.push_key(separator);
-        self.push(at, form, reference, patch);
+        let is_lost = self.level == 1 && planted::has(Bug::ForgetDeadEntries);
+        self.push(at, form, reference, if is_lost { &[] } else { patch });
     }
 
     /// The only entry of an interior level, unless it has a patch, which needs a parent.
@@ -324,7 +328,7 @@ impl Builder {
         let mut patched = ChildRef { page, totals: Totals::default(), wide_leaves: 0 };
         let mut index = 0;
         for entry in entries {
-            let reference = self.fixed_and_tail(entry).0;
+            let (reference, dead) = self.fixed_and_tail(entry);
             let suffix = self.key(entry).strip_prefix(old.prefix())?;
             if entry.form != Form::Short {
                 return None;
@@ -333,14 +337,16 @@ impl Builder {
                 let next = (index < stored).then(|| old.entry(index).1);
                 match next.map(|next| (next[1].cmp(suffix), next)) {
                     Some((Ordering::Less, _)) => patch::push(patch, Edit::remove(index), version)?,
-                    Some((Ordering::Equal, [same, ..])) if same == reference => break None,
+                    Some((Ordering::Equal, it)) if (it[0], it[2]) == (reference, dead) => {
+                        break None;
+                    }
                     Some((Ordering::Equal, _)) => break Some(Kind::Replace),
                     Some((Ordering::Greater, _)) | None => break Some(Kind::Insert),
                 }
                 index += 1;
             };
             if let Some(kind) = kind {
-                patch::push(patch, Edit { index, kind, suffix, reference }, version)?;
+                patch::push(patch, Edit { index, kind, suffix, reference, dead }, version)?;
             }
             index += usize::from(kind != Some(Kind::Insert));
             let child = entry::child(Form::Short, reference);
@@ -356,6 +362,48 @@ impl Builder {
         first.clone_into(separator);
         self.clear();
         Some(patched)
+    }
+
+    /// The bytes of the `old` leaf that these entries do not need, if they fit its blocks.
+    pub(crate) fn unused_bytes(&self, old: &PageView<'_>) -> Option<usize> {
+        let bytes = self.truncated_size();
+        let unused = (old.used_bytes() as usize - HEADER_BYTES).saturating_sub(bytes);
+        (bytes <= capacity(old.blocks())).then_some(unused)
+    }
+
+    /// Like [`Builder::cut`], but keeps the `old` leaf instead of filling a new one, if that would have only entries of
+    /// it, and as many blocks. The leaf's other entries are then `dead`. All old entries here are from that leaf.
+    pub(crate) fn cut_by_marks(
+        &mut self,
+        fill: Fill,
+        (page, old): (PageRef, &PageView<'_>),
+        dead: &mut Vec<u8>,
+        separator: &mut Vec<u8>,
+    ) -> Option<ChildRef> {
+        let entries = &self.entries[self.start..];
+        let unchanged = entries.iter().take_while(|entry| entry.old_slot.is_some()).count();
+        // A Put that splits nothing is the usual case, and needs no plan.
+        if unchanged == 0 || unchanged < entries.len() && self.truncated_size() <= capacity(1) {
+            return None;
+        }
+        let plan = self.plan_wide(fill).unwrap_or_else(|| self.plan(fill));
+        if plan.entries > unchanged || plan.blocks != old.blocks() {
+            return None;
+        }
+        let entries = &entries[..plan.entries];
+        dead.clear();
+        old.marks_for(entries.iter().flat_map(|entry| entry.old_slot).map(usize::from))?
+            .encode(dead);
+        let mut leaf = ChildRef { page, totals: Totals::default(), wide_leaves: 0 };
+        entries.iter().for_each(|entry| leaf.totals.add(&self.leaf_totals(entry)));
+        // Only the short form has marks.
+        entry::encode_short_child(&leaf)?;
+        self.drop_first(plan.entries, separator);
+        Some(leaf)
+    }
+
+    fn leaf_totals(&self, entry: &Entry) -> Totals {
+        Totals::of(self.key(entry), entry.item_bytes.into(), entry.digest)
     }
 
     /// Whether a page should be cut off although more entries are coming.
@@ -542,13 +590,12 @@ impl Builder {
         let prefix = &first[..common_prefix_bytes(first, self.key(&last))];
         let mut writer =
             PageWriter::new(buf, place, self.version, self.level, entries.len(), prefix);
-        let (mut totals, mut wide_leaves, mut left) = (Totals::default(), 0_u16, self.size);
+        let (mut totals, mut wide_leaves) = (Totals::default(), 0_u16);
         for entry in entries {
             let (key, (fixed, tail)) = (self.key(entry), self.fixed_and_tail(entry));
             writer.push(entry.form, fixed, key, tail);
-            left.remove(entry);
             if self.level == 0 {
-                totals.add(&Totals::of(key, entry.item_bytes.into(), entry.digest));
+                totals.add(&self.leaf_totals(entry));
             } else {
                 let child = entry::child(entry.form, fixed);
                 totals.add(&child.totals);
@@ -557,22 +604,31 @@ impl Builder {
         }
         let wide_leaves = if self.version > PageVersion::V1 { wide_leaves } else { 0 };
         let page = ChildRef { page: writer.finish(), totals, wide_leaves };
+        self.drop_first(plan.entries, separator);
+        page
+    }
+
+    /// Drops the first `count` entries, which a page now has, and gives that page's `separator`.
+    fn drop_first(&mut self, count: usize, separator: &mut Vec<u8>) {
+        let (gone, rest) = self.entries[self.start..].split_at(count);
         separator.clear();
         if self.level == 0 {
             separator.extend_from_slice(&self.fence);
             let mut fence = std::mem::take(&mut self.fence);
             fence.clear();
-            if let Some(next) = self.entries.get(self.start + plan.entries) {
-                fence.extend_from_slice(page::separator(self.key(&last), self.key(next)));
+            if let Some(next) = rest.first() {
+                fence
+                    .extend_from_slice(page::separator(self.key(&gone[count - 1]), self.key(next)));
             }
             self.fence = fence;
         } else {
-            separator.extend_from_slice(first);
+            separator.extend_from_slice(self.key(&gone[0]));
         }
-        self.start += plan.entries;
-        self.size = left;
+        if !rest.is_empty() {
+            gone.iter().for_each(|entry| self.size.remove(entry));
+        }
+        self.start += count;
         self.compact();
-        page
     }
 
     /// Drops the bytes of entries that have gone, once they are the larger part.

@@ -17,7 +17,8 @@
 //! the next page of the level even if no change falls there, and both become one (or two halves).
 //! A leaf that overflows does the same if the next one has space: that writes two pages, as a split does, and adds none.
 //! A page whose entries did not change is passed on as it was, and so is a page of level 1 whose few changed
-//! entries fit a patch in its parent.
+//! entries fit a patch in its parent. A leaf stays too if a new one would have only entries of it, as after a delete or
+//! in one half of a split. Its reference then marks the other entries as dead.
 //!
 //! Neighbours that are all rewritten share what they hold: where the next page of the same parent
 //! has changes, too, pages are cut nearly full (`Fill::Packed`) and the rest waits for it. Only
@@ -355,15 +356,17 @@ impl Merge {
         let view = PageView::new(cache.pinned(frame), patch);
         let inside = self.within.as_ref().map(|within| within.entries(&view, cut));
         let inside = inside.unwrap_or(0..view.count());
-        let (fence, upper) = bounds.unwrap_or_default();
+        let ((fence, upper), dead) = (bounds.unwrap_or_default(), view.dead());
         let builder = self.builder(usize::from(child.page.level));
         let opened_clean = builder.is_empty();
         if opened_clean && child.page.level == 0 {
             builder.set_fence(&fence);
         }
-        let parent = self.open.last().and_then(|parent| Some((parent.frame?, parent.index - 1)));
+        let parent = self.open.last().filter(|_| child.page.level == 1);
         self.open.push(Open {
-            parent,
+            parent: parent.and_then(|parent| Some((parent.frame?, parent.index - 1))),
+            dead,
+            is_kept: false,
             child,
             frame: Some(frame),
             begin: inside.start,
@@ -410,8 +413,11 @@ impl Merge {
         self.spare_keys.extend(keys.filter(|key| key.capacity() > 0));
     }
 
-    /// Lets go of a page that the new tree does not hold.
+    /// Lets go of a page that has changed, and frees it unless it is a leaf that was kept with marks.
     fn leave_behind(&mut self, open: Open, cache: &mut PageCache) {
+        if open.is_kept {
+            return self.leave(open, cache);
+        }
         if !open.cut.below {
             self.freed.push((open.child.page.id, open.child.page.blocks));
             self.replaced_blocks += u64::from(open.child.page.blocks);
@@ -645,6 +651,14 @@ impl Merge {
         self.allocated.push((child.page.id, child.page.blocks));
         self.stats.pages_written += 1;
         self.stats.blocks_written += plan.blocks as u64;
+        self.patch.clear();
+        self.push_cut(&child);
+        Ok(PAGE_CUT_COST * plan.blocks)
+    }
+
+    /// Gives the page that was cut last, with its separator and patch, to the builder of the next level.
+    fn push_cut(&mut self, child: &ChildRef) {
+        let level = usize::from(child.page.level);
         // The path holds the levels from the root down to some level not above this one.
         let root_level = self.open.first().map_or(0, |open| usize::from(open.child.page.level));
         let parent = (root_level > level).then(|| &mut self.open[root_level - level - 1]);
@@ -652,12 +666,11 @@ impl Merge {
             Some(parent) => {
                 parent.changed = true;
                 let separator = first_separator(parent, &[], &self.separator);
-                self.builders[level + 1].push_child(separator, &child, &[]);
+                self.builders[level + 1].push_child(separator, child, &self.patch);
                 parent.pushed = true;
             }
-            None => self.builders[level + 1].push_child([&self.separator, &[]], &child, &[]),
+            None => self.builders[level + 1].push_child([&self.separator, &[]], child, &self.patch),
         }
-        Ok(PAGE_CUT_COST * plan.blocks)
     }
 
     /// Makes pages of what the builders hold, from `level` up to a single root.

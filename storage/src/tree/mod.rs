@@ -27,7 +27,7 @@
 //! | [`verify`] | read every page and check everything |
 //!
 //! Invariants: keys ascend strictly through the leaves; every leaf but one reached without any key
-//! is non-empty; all leaves are at level 0; only the rightmost page of a level may be underfull.
+//! has a live entry; all leaves are at level 0; only the rightmost page of a level may be underfull.
 //! Left out: in-place updates (copy-on-write makes them needless) and fence keys on pages (a page's
 //! bounds are its parent's separators, and its checksum stands there too).
 //!

@@ -14,8 +14,10 @@ use std::ops::Range;
 
 use super::ChildRef;
 use super::build::Builder;
+use super::page::dead::Dead;
 use super::page::{HEADER_BYTES, PageView};
 use crate::cache::{FrameId, PageCache};
+use crate::space::SpaceMap;
 
 /// On which sides a page reaches out of the part that is merged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,8 +60,12 @@ impl Within {
 /// A page of the old tree that the merge is in.
 pub(super) struct Open {
     pub(super) child: ChildRef,
-    /// The pinned parent, and this page's index in it.
+    /// At level 1: the pinned parent, which has the patch, and this page's index in it.
     pub(super) parent: Option<(FrameId, usize)>,
+    /// A leaf's dead entries in the old tree.
+    pub(super) dead: Dead,
+    /// The new tree holds this leaf with other marks.
+    pub(super) is_kept: bool,
     /// None for a lost page, which counts as empty.
     pub(super) frame: Option<FrameId>,
     /// First entry that the merge is about.
@@ -89,6 +95,8 @@ impl Open {
         Open {
             child,
             parent: None,
+            dead: Dead::default(),
+            is_kept: false,
             frame,
             begin,
             index,
@@ -105,13 +113,24 @@ impl Open {
 
     pub(super) fn view<'c>(&self, cache: &'c PageCache) -> PageView<'c> {
         let bytes = self.frame.map_or(&[0; HEADER_BYTES][..], |frame| cache.pinned(frame));
-        PageView::new(bytes, self.patch(cache))
+        match self.child.page.level {
+            0 => PageView::of_leaf(bytes, self.dead),
+            _ => PageView::new(bytes, self.patch(cache)),
+        }
     }
 
-    pub(super) fn patch<'c>(&self, cache: &'c PageCache) -> &'c [u8] {
+    fn patch<'c>(&self, cache: &'c PageCache) -> &'c [u8] {
         // The parent of a page of level 1 has no patch itself.
-        let parent = self.parent.filter(|_| self.child.page.level == 1);
-        parent.map_or(&[], |(frame, index)| PageView::new(cache.pinned(frame), &[]).patch_of(index))
+        self.parent
+            .map_or(&[], |(frame, index)| PageView::new(cache.pinned(frame), &[]).patch_of(index))
+    }
+
+    /// Whether the new tree must not hold this page once it has changes. Both halves of a split must let go of a page
+    /// on their border, and the page mover relies on rewrites.
+    pub(super) fn must_go(&self, space: &SpaceMap) -> bool {
+        self.frame.is_none()
+            || self.cut != Cut::default()
+            || space.is_beyond_boundary(self.child.page.id)
     }
 
     /// On which sides a child reaches out.

@@ -106,6 +106,10 @@ const _: () = assert!(
         <= PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYTES,
     "three entries with the longest keys fit the largest page"
 );
+const _: () = assert!(
+    entry::SHORT_CHILD_BYTES + dead::Dead::BYTES_MAX <= CHILD_BYTES,
+    "reservations for long separators cover a reference with marks"
+);
 const _: () = assert!(ENCODED_ITEM_BYTES_MAX < OVERFLOW_BIT as usize);
 const _: () = assert!(OVERFLOW_BLOCKS_MAX < 1 << 16);
 const _: () = assert!(
@@ -113,6 +117,7 @@ const _: () = assert!(
     "three 1 KiB values with names and ordinary keys share a page"
 );
 
+pub(crate) mod dead;
 pub(crate) mod entry;
 pub(crate) mod patch;
 mod validate;
@@ -132,7 +137,7 @@ pub enum PageVersion {
     V2 = 2,
     /// Adds patches, and [pairs of reserved rows](is_paired_row).
     V3 = 3,
-    /// Adds patches that insert and remove entries.
+    /// Adds patches that insert and remove entries, and references that mark a leaf's dead entries.
     V4 = 4,
 }
 

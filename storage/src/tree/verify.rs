@@ -72,6 +72,8 @@ pub struct Report {
     pub version_1_pages: u64,
     /// Pages of level 1 that have a patch.
     pub patched_pages: u64,
+    /// Entries that leaves store, and their references mark as dead.
+    pub dead_entries: u64,
     /// Overflow extents.
     pub extents: u64,
     /// Blocks of all of them.
@@ -152,7 +154,7 @@ where
         if !view.fits_patch() {
             return self.report.damages.push(Damage::Patch { page: *page });
         }
-        self.report.patched_pages += u64::from(!patch.is_empty());
+        self.report.patched_pages += u64::from(page.level == 1 && !patch.is_empty());
         self.report.used_bytes += u64::from(view.used_bytes());
         self.report.version_1_pages += u64::from(PageVersion::of(&buf) == PageVersion::V1);
         self.report.page_bytes += buf.len() as u64;
@@ -189,6 +191,7 @@ where
 
     fn leaf(&mut self, page: &PageRef, view: &PageView<'_>) {
         self.report.leaves += 1;
+        self.report.dead_entries += (view.as_stored().count() - view.count()) as u64;
         let mut key = Vec::new();
         for entry in 0..view.count() {
             key.clear();

@@ -10,6 +10,7 @@
 
 use forebay_core::digest::Digest;
 
+use super::page::dead::Dead;
 use super::page::{PageView, overflow_item};
 use super::{LEVELS_MAX, OverflowRef, PageRef, TreeRef, Value};
 use crate::cache::PageCache;
@@ -220,6 +221,8 @@ pub struct Cursor {
     started: bool,
     positioned: bool,
     path: Vec<(PageRef, usize)>,
+    /// The dead entries of the path's leaf, so that a step needs no parent.
+    dead: Dead,
 }
 
 impl Cursor {
@@ -229,7 +232,16 @@ impl Cursor {
         let path = Vec::with_capacity(LEVELS_MAX);
         let (key, started) = (Vec::new(), false);
         let (lower, upper) = (lower.to_vec(), upper.map(<[u8]>::to_vec));
-        Cursor { direction, lower, upper, key, started, positioned: false, path }
+        Cursor {
+            direction,
+            lower,
+            upper,
+            key,
+            started,
+            positioned: false,
+            path,
+            dead: Dead::default(),
+        }
     }
 
     /// Starts over with other bounds, reusing the buffers.
@@ -279,7 +291,7 @@ impl Cursor {
                 self.positioned = false;
                 return Step::Missing(page);
             };
-            let view = PageView::new(bytes, &[]);
+            let view = PageView::of_leaf(bytes, self.dead);
             let entry = match self.direction {
                 Direction::Forward => (index < view.count()).then_some(index),
                 Direction::Backward => index.checked_sub(1),
@@ -340,7 +352,7 @@ impl Cursor {
                     Ok(i) | Err(i) => i,
                 });
                 self.path.push((page, index));
-                self.positioned = true;
+                (self.dead, self.positioned) = (view.dead(), true);
                 return Ok(());
             }
             let index = target.map_or(view.count() - 1, |key| view.child_index(key));
@@ -350,20 +362,19 @@ impl Cursor {
     }
 
     /// A view of `page`, which is at `depth` of the path. A page of level 1 (a parent of leaves) may have outdated
-    /// entries. Its own parent then holds the changes as a *patch*, which this function
-    /// applies. If the page or its parent is not cached, the error names the missing page.
+    /// entries, and a leaf may have dead ones. The page's parent then holds the changes as a *patch*, which this
+    /// function applies. If the page or such a parent is not cached, the error names the missing page.
     fn view<'c>(
         &self,
         cache: &'c PageCache,
         depth: usize,
         page: PageRef,
     ) -> Result<PageView<'c>, PageRef> {
-        let patch = match self.path[..depth].last().filter(|_| page.level == 1) {
-            Some(&(parent, index)) => {
-                PageView::new(cache.peek(&parent).ok_or(parent)?, &[]).patch_of(index)
-            }
-            None => &[],
-        };
+        let mut patch = &[][..];
+        let parents = usize::from(2_u8.saturating_sub(page.level));
+        for &(parent, index) in &self.path[depth.saturating_sub(parents)..depth] {
+            patch = PageView::new(cache.peek(&parent).ok_or(parent)?, patch).patch_of(index);
+        }
         Ok(PageView::new(cache.get(&page).ok_or(page)?, patch))
     }
 
@@ -407,6 +418,7 @@ impl Cursor {
             let forward = self.direction == Direction::Forward;
             if page.level == 0 {
                 self.path.push((page, if forward { 0 } else { view.count() }));
+                self.dead = view.dead();
                 return Ok(true);
             }
             let index = if forward { 0 } else { view.count() - 1 };

@@ -13,6 +13,7 @@ mod agreement;
 mod compactor;
 mod crash;
 mod damage;
+mod dead_entries;
 mod digest_mark;
 mod dropped;
 mod failures;

@@ -259,7 +259,15 @@ fn items_on_damaged_pages_are_counted_and_the_others_get_a_tree_of_their_own() {
 
 #[test]
 fn a_salvage_sees_patches() {
-    let (mut rig, group) = patches::patched(1);
+    salvage_without_last_leaf(patches::patched(1));
+}
+
+#[test]
+fn a_salvage_revives_no_dead_entry() {
+    salvage_without_last_leaf(dead_entries::marked(1));
+}
+
+fn salvage_without_last_leaf((mut rig, group): (Rig, u64)) {
     rig.close();
     let (mut disk, leaf) = (copy(&rig.disk), scrub::pages(&rig.store, &rig.disk).pop().unwrap());
     disk.flip_bit(ShardFile::Pages, leaf.id * BLOCK_BYTES as u64 + 100, 1);

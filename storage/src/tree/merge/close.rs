@@ -1,13 +1,18 @@
-//! Decides what becomes of an old page when the merge leaves it: it stays, gets a patch, is rewritten, or shares its
-//! entries with the next page.
+//! Decides what becomes of an old page when the merge leaves it: it stays, gets a patch or marks, is rewritten, or
+//! shares its entries with the next page.
 
 use super::{Merge, MergeInput, PAGE_CUT_COST, State};
+use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::space::SpaceMap;
 use crate::tree::ChildRef;
 use crate::tree::build::{Builder, Fill};
-use crate::tree::open::{Cut, first_separator};
+use crate::tree::open::first_separator;
+use crate::tree::page::PageVersion;
 use crate::tree::place::Blocked;
+
+/// A leaf with more dead bytes is rewritten if the next one has changes too, so that dense deletes pack the tree.
+const DEAD_BYTES_MAX: usize = BLOCK_BYTES / 8;
 
 impl Merge {
     /// Leaves the page at the path's end, all of whose entries were looked at. Cuts one page from
@@ -30,7 +35,8 @@ impl Merge {
                 None => self.state = State::Done(self.tree),
                 Some(parent) => {
                     let separator = first_separator(parent, &[], &open.fence);
-                    self.builders[level + 1].push_child(separator, &open.child, open.patch(cache));
+                    let patch = parent.view(cache).patch_of(parent.index - 1);
+                    self.builders[level + 1].push_child(separator, &open.child, patch);
                     parent.pushed = true;
                 }
             }
@@ -59,12 +65,18 @@ impl Merge {
             if builder.fills_a_page_and_more() {
                 return self.cut(level, Fill::Packed, cache, space);
             }
+            if self.has_little_to_pack(cache) && self.keep_leaf(Fill::Even, cache, space) {
+                return Ok(PAGE_CUT_COST);
+            }
         } else if let Some(full_bytes) = self.next_has_space(cache) {
             self.read_ahead.expect_sharing(full_bytes);
         } else if !(builder.is_empty()
             || !at_right_edge && builder.is_underfull(self.next_sibling(cache)))
         {
             let fill = if at_right_edge && self.appending { Fill::Stream } else { Fill::Even };
+            if self.keep_leaf(fill, cache, space) {
+                return Ok(PAGE_CUT_COST);
+            }
             return self.cut(level, fill, cache, space);
         }
         let open = self.open.pop().expect("looked at above");
@@ -75,12 +87,41 @@ impl Merge {
         Ok(1)
     }
 
+    /// Lets the open page serve as the next leaf, with marks for the entries that are deleted or go to other leaves.
+    /// The tree gets the shape that a rewrite would give it. Returns false if the leaf has to be written.
+    fn keep_leaf(&mut self, fill: Fill, cache: &PageCache, space: &SpaceMap) -> bool {
+        let open = self.open.last_mut().expect("a page is being closed");
+        let page = open.child.page;
+        let is_leaf = page.level == 0 && open.opened_clean && !open.is_kept;
+        // Marks lengthen the parent, which on a full disk might have to split although nothing is freed.
+        if !is_leaf || self.version < PageVersion::V4 || space.cannot_grow() || open.must_go(space)
+        {
+            return false;
+        }
+        let old = (page, &open.view(cache));
+        let Some(child) =
+            self.builders[0].cut_by_marks(fill, old, &mut self.patch, &mut self.separator)
+        else {
+            return false;
+        };
+        open.is_kept = true;
+        self.push_cut(&child);
+        true
+    }
+
+    /// Whether the open page is a leaf that has lost too few entries to be worth packing with the next one.
+    fn has_little_to_pack(&self, cache: &PageCache) -> bool {
+        let (open, builder) = (&self.open[self.open.len() - 1], &self.builders[0]);
+        open.child.page.level == 0
+            && !builder.is_underfull(None)
+            && builder.unused_bytes(&open.view(cache)).is_some_and(|bytes| bytes <= DEAD_BYTES_MAX)
+    }
+
     /// Keeps the open page of level 1, if a patch can hold its changes.
     fn leave_patched(&mut self, cache: &mut PageCache, space: &SpaceMap) -> bool {
         let [.., parent, open] = &mut self.open[..] else { return false };
         let page = open.child.page;
-        // Both halves of a split must let go of a page on their border, and the page mover relies on rewrites.
-        if open.frame.is_none() || open.cut != Cut::default() || space.is_beyond_boundary(page.id) {
+        if open.must_go(space) {
             return false;
         }
         let old = (page, &open.view(cache));

@@ -8,7 +8,7 @@
 //! | 1 | leaf | nothing | the item, up to the next entry |
 //! | 2, 3 | leaf | one or two spans: offset in the item u16, length u16 | the item, up to the next entry |
 //! | 0 | interior | id u48, wide leaves u16, items u64, bytes u64, digest u128, crc u32, blocks u16, level u8, zero u8 | at level 2, from version 3 on: a [patch](super::patch) |
-//! | 1 | level 1 | id u40, blocks u8, items u16, crc u32, bytes u32, digest u128 | |
+//! | 1 | level 1 | id u40, blocks u8, items u16, crc u32, bytes u32, digest u128 | from version 4 on: the leaf's [dead entries](super::dead) |
 //!
 //! An item has its key's values among its attributes. An entry with spans stores only the key's first
 //! [`KEY_HEADER_BYTES`], less the page's prefix, and the spans name the rest. So the item stays contiguous, and is

@@ -18,14 +18,15 @@
 //! | bytes | field | in |
 //! |---|---|---|
 //! | 1 | the stored entry's index; an insert's separator is between that entry's and the previous one's | all |
-//! | 1 | kind: 0 insert, 1 replace, 2 remove | all |
+//! | 1 | bits 0 and 1: the kind, 0 insert, 1 replace, 2 remove; the others: m | all |
 //! | 1 + n | n, and the separator without the page's prefix | insert |
-//! | 32 | the reference in its short form | insert, replace |
+//! | 32 + m | the reference in its short form, and the leaf's [dead entries](super::dead) | insert, replace |
 //!
 //! **Rule (patches).** Every walk reads a page of level 1 [with its patch](super::PageView::new). A stale
 //! reference names blocks that are free or reused.
 
 use super::PageVersion;
+use super::dead::Dead;
 use super::entry::{Form, SHORT_CHILD_BYTES, checked_child};
 
 /// The longest patch of version 3: six references.
@@ -33,6 +34,7 @@ const V3_BYTES_MAX: usize = 6 * (1 + SHORT_CHILD_BYTES);
 /// A longer patch would save few writes, and the larger level 2 would displace level 1 from the cache.
 pub(crate) const BYTES_MAX: usize = 400;
 const V4_FIRST_BYTE: u8 = 255;
+const KIND_BITS: u32 = 2;
 
 /// What an edit does. Edits of one index are in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +51,13 @@ pub(crate) struct Edit<'a> {
     pub(crate) kind: Kind,
     pub(crate) suffix: &'a [u8],
     pub(crate) reference: &'a [u8],
+    pub(crate) dead: &'a [u8],
 }
 
 impl Edit<'_> {
     /// Removes the stored entry `index`.
     pub(crate) fn remove(index: usize) -> Edit<'static> {
-        Edit { index, kind: Kind::Remove, suffix: &[], reference: &[] }
+        Edit { index, kind: Kind::Remove, suffix: &[], reference: &[], dead: &[] }
     }
 
     /// The first stored entry after the edit.
@@ -82,10 +85,12 @@ impl<'a> Iterator for Edits<'a> {
     fn next(&mut self) -> Option<Edit<'a>> {
         let mut rest = self.rest;
         let mut edit = Edit::remove((*rest.split_off_first()?).into());
-        edit.kind = match if self.is_v4 { *rest.split_off_first()? } else { 1 } {
+        let code = if self.is_v4 { *rest.split_off_first()? } else { Kind::Replace as u8 };
+        let dead_bytes = usize::from(code >> KIND_BITS);
+        edit.kind = match code & ((1 << KIND_BITS) - 1) {
             0 => Kind::Insert,
             1 => Kind::Replace,
-            2 => Kind::Remove,
+            2 if dead_bytes == 0 => Kind::Remove,
             _ => return None,
         };
         if edit.kind == Kind::Insert {
@@ -94,6 +99,7 @@ impl<'a> Iterator for Edits<'a> {
         }
         if edit.kind != Kind::Remove {
             edit.reference = rest.split_off(..SHORT_CHILD_BYTES)?;
+            edit.dead = rest.split_off(..dead_bytes)?;
         }
         self.rest = rest;
         Some(edit)
@@ -103,19 +109,22 @@ impl<'a> Iterator for Edits<'a> {
 /// Appends an edit. None if a patch of this version cannot hold it.
 pub(crate) fn push(patch: &mut Vec<u8>, edit: Edit<'_>, version: PageVersion) -> Option<()> {
     let index = u8::try_from(edit.index).ok().filter(|index| *index != V4_FIRST_BYTE)?;
+    let dead = if edit.kind == Kind::Remove { &[] } else { edit.dead };
     if version < PageVersion::V4 {
+        assert!(dead.is_empty(), "reading the marks raised the version");
         patch.push(index);
         patch.extend_from_slice(edit.reference);
         return (edit.kind == Kind::Replace && patch.len() <= V3_BYTES_MAX).then_some(());
     }
     patch.extend(patch.is_empty().then_some(V4_FIRST_BYTE));
-    patch.extend([index, edit.kind as u8]);
+    patch.extend([index, edit.kind as u8 | (dead.len() as u8) << KIND_BITS]);
     if edit.kind == Kind::Insert {
         patch.push(edit.suffix.len().try_into().ok()?);
         patch.extend_from_slice(edit.suffix);
     }
     if edit.kind != Kind::Remove {
         patch.extend_from_slice(edit.reference);
+        patch.extend_from_slice(dead);
     }
     (patch.len() <= BYTES_MAX).then_some(())
 }
@@ -184,12 +193,16 @@ pub(super) fn search(
 
 /// Whether a page of `version` can hold these bytes as the patch of a child of `level`.
 pub(crate) fn is_valid(patch: &[u8], level: u8, version: PageVersion) -> bool {
+    if level == 0 {
+        return patch.is_empty() || version >= PageVersion::V4 && Dead::is_valid(patch);
+    }
     let mut edits = edits(patch);
     let (since, bytes_max) =
         if edits.is_v4 { (PageVersion::V4, BYTES_MAX) } else { (PageVersion::V3, V3_BYTES_MAX) };
     let mut next = 0;
     let is_sound = |edit: Edit<'_>| {
         std::mem::replace(&mut next, edit.next_index()) <= edit.index
+            && Dead::is_valid(edit.dead)
             && (edit.kind == Kind::Remove || checked_child(Form::Short, edit.reference).is_some())
     };
     patch.is_empty()

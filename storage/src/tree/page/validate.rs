@@ -150,6 +150,7 @@ fn validate_entries(
         if !leaf {
             let child = checked_child(form, fixed).ok_or_else(|| malformed(at))?;
             check(child.page.level + 1 == expected.level && (is_v2 || child.wide_leaves == 0), at)?;
+            check(tail.is_empty() || child.page.level > 0 || form == Form::Short, tail_at)?;
             check(patch::is_valid(tail, child.page.level, PageVersion::of(bytes)), tail_at)?;
         } else if form == Form::Full {
             check(is_item_of(u32_at(fixed, 16), tail), at + 16)?;

@@ -1,4 +1,5 @@
-//! Reads a tree page in place, together with the [patch](super::patch) that its parent has for it.
+//! Reads a tree page in place, together with what its parent has for it: a [patch](super::patch) at level 1, and
+//! the marks of [dead entries](super::dead) for a leaf.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
@@ -7,6 +8,7 @@ use std::ops::Range;
 use forebay_core::digest::Digest;
 use forebay_core::limits::ENCODED_KEY_BYTES_MAX;
 
+use super::dead::Dead;
 use super::entry::{self, Form};
 use super::patch::{self, Found, Kind};
 use super::{
@@ -29,7 +31,8 @@ fn compare_parts(parts: [&[u8]; 3], mut key: &[u8]) -> Ordering {
     0.cmp(&key.len())
 }
 
-/// A validated tree page, read in place. Its entries are those of the page with its patch, and indexes count those.
+/// A validated tree page, read in place. Its entries are those of the page with its patch, which for a leaf are
+/// the live ones. Indexes count those entries.
 ///
 /// Only [`validate`](super::validate()) (for bytes from a device) and the page builders make the bytes that this type
 /// may look at, so its slicing cannot fail.
@@ -38,7 +41,10 @@ pub struct PageView<'a> {
     bytes: &'a [u8],
     slots: &'a [[u8; SLOT_BYTES]],
     prefix: &'a [u8],
+    /// Empty unless the page is of level 1.
     patch: &'a [u8],
+    /// Empty unless it is a leaf.
+    dead: Dead,
 }
 
 impl<'a> PageView<'a> {
@@ -51,7 +57,35 @@ impl<'a> PageView<'a> {
         let prefix_bytes = usize::from(u16_at(bytes, PREFIX));
         let slots_end = HEADER_BYTES + count * SLOT_BYTES;
         let (slots, _) = bytes[HEADER_BYTES..slots_end].as_chunks::<SLOT_BYTES>();
-        PageView { bytes, slots, prefix: &bytes[slots_end..slots_end + prefix_bytes], patch }
+        let prefix = &bytes[slots_end..slots_end + prefix_bytes];
+        let (patch, dead) = if bytes[LEVEL] == 0 { (&[][..], patch) } else { (patch, &[][..]) };
+        PageView { bytes, slots, prefix, patch, dead: Dead::decode(dead) }
+    }
+
+    /// The same for a leaf, with what [`PageView::dead`] gave for it.
+    #[inline]
+    pub(crate) fn of_leaf(bytes: &'a [u8], dead: Dead) -> PageView<'a> {
+        PageView { dead, ..PageView::new(bytes, &[]) }
+    }
+
+    /// A leaf's dead entries.
+    pub(crate) fn dead(&self) -> Dead {
+        self.dead
+    }
+
+    /// The slot of a leaf's entry `i`.
+    pub(crate) fn slot_of(&self, i: usize) -> usize {
+        self.dead.slot_of(i)
+    }
+
+    /// The marks that leave only these slots of a leaf, which ascend. None if another slot cannot be marked.
+    pub(crate) fn marks_for(&self, live: impl Iterator<Item = usize>) -> Option<Dead> {
+        let (stored, mut live) = (self.as_stored(), live.peekable());
+        let mut dead = (0..self.slots.len()).filter(|slot| live.next_if_eq(slot).is_none());
+        // Each reference to an extent is its only one.
+        dead.try_fold(Dead::default(), |dead, slot| {
+            dead.with(slot).filter(|_| matches!(stored.value(slot), Value::Inline(_)))
+        })
     }
 
     /// The page without its patch, which is not part of any tree.
@@ -59,8 +93,8 @@ impl<'a> PageView<'a> {
         PageView::new(self.bytes, &[])
     }
 
-    /// Whether the patch names only stored entries, and leaves some entries, in order. Page and patch are validated
-    /// apart, so a writer's bug could break that.
+    /// Whether the patch names only stored entries, hides no extent, and leaves some entries, in order. Page and patch
+    /// are validated apart, so a writer's bug could break that.
     #[must_use]
     pub fn fits_patch(&self) -> bool {
         let is_found = |i| {
@@ -68,12 +102,15 @@ impl<'a> PageView<'a> {
             self.key_into(i, &mut key);
             self.search(&key) == Ok(i)
         };
+        let has_extent = |slot| matches!(self.as_stored().value(slot), Value::Overflow(_));
         patch::edits(self.patch).all(|edit| edit.next_index() <= self.slots.len())
+            && self.dead.end() <= self.slots.len()
+            && !self.dead.slots().any(has_extent)
             && self.count() > 0
             && (self.patch.is_empty() || (0..self.count()).all(is_found))
     }
 
-    /// The patch for child `i`.
+    /// The patch for child `i`. A leaf's patch is the marks of its dead entries.
     #[inline]
     #[must_use]
     pub fn patch_of(&self, i: usize) -> &'a [u8] {
@@ -99,7 +136,7 @@ impl<'a> PageView<'a> {
     #[inline]
     #[must_use]
     pub fn count(&self) -> usize {
-        patch::count(self.patch, self.slots.len())
+        patch::count(self.patch, self.slots.len()) - self.dead.count()
     }
 
     /// What all keys begin with.
@@ -127,9 +164,9 @@ impl<'a> PageView<'a> {
         u32_at(self.bytes, USED)
     }
 
-    /// Whether the page has several blocks.
-    pub(crate) fn is_wide(&self) -> bool {
-        self.bytes.len() > BLOCK_BYTES
+    /// The page's length.
+    pub(crate) fn blocks(&self) -> usize {
+        self.bytes.len() / BLOCK_BYTES
     }
 
     /// Hint, offset, form, and the key's stored bytes.
@@ -144,12 +181,12 @@ impl<'a> PageView<'a> {
     #[inline]
     pub(crate) fn entry(&self, i: usize) -> (Form, [&'a [u8]; 3]) {
         match patch::find(self.patch, i) {
-            Found::Stored { index, .. } => self.stored_entry(index),
+            Found::Stored { index, .. } => self.stored_entry(self.dead.slot_of(index)),
             Found::Edited(edit) if edit.kind == Kind::Insert => {
-                (Form::Short, [edit.reference, edit.suffix, &[]])
+                (Form::Short, [edit.reference, edit.suffix, edit.dead])
             }
             Found::Edited(edit) => {
-                (Form::Short, [edit.reference, self.stored_entry(edit.index).1[1], &[]])
+                (Form::Short, [edit.reference, self.stored_entry(edit.index).1[1], edit.dead])
             }
         }
     }
@@ -289,6 +326,7 @@ impl<'a> PageView<'a> {
     #[inline]
     pub fn resolve(&self, key: &[u8], near: usize) -> Result<usize, usize> {
         match self.after_prefix(key) {
+            Some(rest) if self.level() == 0 => self.dead.search(self.search_slots(rest, near)),
             Some(rest) => patch::search(self.patch, rest, self.search_slots(rest, near)),
             None => Err(if key < self.prefix { 0 } else { self.count() }),
         }

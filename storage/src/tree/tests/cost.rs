@@ -173,14 +173,14 @@ fn a_put_rewrites_its_leaf_and_rarely_the_parent() {
 }
 
 #[test]
-fn a_leafs_split_rarely_rewrites_the_parent() {
+fn a_leafs_split_writes_one_half_and_rarely_the_parent() {
     let [without, with] = [PageVersion::V3, PageVersion::V4].map(|version| {
         let [cost] = measure(Run { version, ..QUICK }, |put, _| Batch::from([row(ROWS + put)]));
         cost
     });
     println!("version 3 {without:.2?}\nversion 4 {with:.2?}");
     assert!(with.interiors_written < 0.6 * without.interiors_written);
-    assert!(with.leaves_written < 1.02 * without.leaves_written);
+    assert!(with.leaves_written < 0.85 * without.leaves_written);
     assert!(with.query_reads < 1.1 * without.query_reads);
     assert!(with.tree_blocks < 1.02 * without.tree_blocks);
 }
@@ -284,8 +284,38 @@ fn the_cost_of_a_production_put() {
         let old = production(old, PageVersion::V3, Purges::BesideWrites);
         let new = production(shard, PageVersion::V4, Purges::Unfrozen);
         println!("{name}: pages written and read {old:.2?} in release 0.4.0, {new:.2?} now");
-        assert!(new.0 < old.0 && new.1 < 1.05 * old.1);
+        assert!(new.0 < 0.8 * old.0 && new.1 < 1.05 * old.1);
     }
+}
+
+#[test]
+#[ignore = "a measurement of ten seconds"]
+fn dead_entries_cost_an_aged_index_no_space_and_few_reads() {
+    let [old, new] = [(PageVersion::V3, Purges::BesideWrites), (PageVersion::V4, Purges::Unfrozen)]
+        .map(|(version, purges)| {
+            let run = Run { version, warmup: ROWS * 3 / 2, ..SPARSE };
+            index::<2>(run, purges, |put| put.saturating_sub(PUTS_PER_CHECKPOINT / 7))
+        });
+    println!("leader and follower in release 0.4.0 {old:.2?}\nnow {new:.2?}");
+    for (old, new) in old.iter().zip(&new) {
+        assert!(
+            new.tree_blocks < 1.02 * old.tree_blocks && new.query_reads < 1.1 * old.query_reads
+        );
+    }
+}
+
+#[test]
+fn a_scattered_delete_rarely_rewrites_its_leaf() {
+    let [without, with] = [PageVersion::V3, PageVersion::V4].map(|version| {
+        // Half of the rows expire, in random order.
+        let run = Run { version, warmup: 0, puts: QUICK.rows / 2, ..QUICK };
+        let [cost] = measure(run, |put, _| Batch::from([(key(put), None)]));
+        cost
+    });
+    println!("version 3 {without:.2?}\nversion 4 {with:.2?}");
+    assert!(with.written() < 0.5 * without.written());
+    assert!(with.query_reads < 1.1 * without.query_reads);
+    assert!(with.tree_blocks < 1.02 * without.tree_blocks);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::tree::halve::{Middle, middle};
 
 impl Store {
     /// The middle of the tree, and how many pages were read for it.
-    fn middle(&mut self) -> (Middle, usize) {
+    pub(super) fn middle(&mut self) -> (Middle, usize) {
         for read in 0.. {
             match middle(&self.cache, &self.tree) {
                 Middle::Missing(page) => self.read(&page),

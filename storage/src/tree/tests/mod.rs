@@ -3,6 +3,7 @@
 mod cost;
 mod crash;
 mod cut;
+mod dead_entries;
 mod halve;
 mod harness;
 mod model;

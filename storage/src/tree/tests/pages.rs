@@ -290,6 +290,48 @@ fn a_patch_fits_only_a_page_that_has_its_entries_and_their_order() {
     assert!(!fits(&[b"", b"b"]) && !fits(&[b"", b"a", b"aa"]) && !fits(&[b"", b"a", b"c"]));
 }
 
+/// A page of level 1 whose only leaf has these marks.
+fn page_with_marks(marks: &[u8]) -> (Vec<u8>, ChildRef) {
+    let (mut builder, (mut bytes, leaf)) = (Builder::new(1, PageVersion::V4), small_leaf());
+    builder.push_child([b"", b""], &leaf, marks);
+    let root = builder.cut(builder.plan(Fill::Even), PLACE, &mut bytes, &mut Vec::new());
+    (bytes, root)
+}
+
+#[test]
+fn golden_bytes_of_dead_entries_and_malformed_ones() {
+    let (reference, mut edit) = (&patch(&[0])[1..], Vec::new());
+    let replace = Edit { kind: Kind::Replace, reference, dead: &[1, 2], ..Edit::remove(7) };
+    page::patch::push(&mut edit, replace, PageVersion::V4).unwrap();
+    assert_eq!(hex(&edit), format!("ff0709{}0102", hex(reference)));
+    let (bytes, _) = page_with_marks(&[1, 2]);
+    assert_eq!((bytes[8], hex(&bytes[48..83])), (4, format!("{}010200", hex(reference))));
+    let is_valid = |version: u8, (mut bytes, root): (Vec<u8>, ChildRef)| {
+        bytes[8] = version;
+        let crc = crc32fast::hash(&bytes[4..]);
+        bytes[..4].copy_from_slice(&crc.to_le_bytes());
+        page::validate(&bytes, &PageRef { crc, ..root.page }, SHARD).is_ok()
+    };
+    assert!(is_valid(4, page_with_marks(&[1; 8])) && !is_valid(3, page_with_marks(&[1])));
+    assert!(!is_valid(4, page_with_marks(&[1; 9])) && !is_valid(4, page_with_marks(&[1, 0])));
+    assert!(is_valid(4, patched_page(PageVersion::V4, &edit)));
+    *edit.last_mut().unwrap() = 0;
+    assert!(!is_valid(4, patched_page(PageVersion::V4, &edit)));
+}
+
+#[test]
+fn marks_fit_a_leaf_only_if_they_name_its_entries_and_no_extent() {
+    let leaf = small_leaf().0;
+    let stored = PageView::new(&leaf, &[]);
+    let is_extent = |slot: &usize| matches!(stored.value(*slot), Value::Overflow(_));
+    let extents: u8 = (0..stored.count()).filter(is_extent).map(|slot| 1 << slot).sum();
+    assert!(extents > 0);
+    for marks in 1..16 {
+        let fits = marks & extents == 0 && marks < 1 << stored.count();
+        assert_eq!(PageView::new(&leaf, &[marks]).fits_patch(), fits, "{marks:b}");
+    }
+}
+
 #[test]
 fn mutated_pages_with_valid_checksums_never_panic() {
     let (leaf, child) = small_leaf();
@@ -302,6 +344,7 @@ fn mutated_pages_with_valid_checksums_never_panic() {
     let mut pages = vec![(leaf, child), (interior, root)];
     pages.extend(version_2_pages());
     pages.extend([page_with_patch(&patch(&[1, 4])), patched_page(PageVersion::V4, &edits())]);
+    pages.push(page_with_marks(&[5]));
     let mut random = SimRandom::new(8);
     let mut accepted = 0;
     for round in 0..60_000 {

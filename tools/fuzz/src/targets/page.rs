@@ -53,6 +53,25 @@ fn check(bytes: &[u8]) {
     let view = PageView::new(bytes, &[]);
     let keys = check_view(&view);
     check_walks(&page, bytes, &view, &keys);
+    // A byte of the checksum serves as a leaf's marks.
+    for marks in [&bytes[..1], &[bytes[0] & 3]].into_iter().filter(|_| page.level == 0) {
+        let live = PageView::new(bytes, marks);
+        if live.fits_patch() {
+            let is_live = |(slot, _): &(usize, _)| *slot >= 8 || marks[0] >> slot & 1 == 0;
+            assert!(
+                check_view(&live).iter().eq(keys.iter().enumerate().filter(is_live).map(|it| it.1))
+            );
+            assert_eq!(keys.iter().filter(|key| live.search(key).is_ok()).count(), live.count());
+        }
+    }
+    // Any patch that a valid page holds can be applied to any child, or is found not to fit.
+    for i in (0..view.count()).filter(|_| page.level == 2) {
+        let child = blocks_of(&leaves_parent());
+        let patched = PageView::new(&child, view.patch_of(i));
+        if patched.fits_patch() {
+            check_view(&patched);
+        }
+    }
 }
 
 fn check_view(view: &PageView<'_>) -> Vec<Vec<u8>> {
@@ -206,10 +225,28 @@ fn leaf_entry<'a>(prefix: &[u8], suffix: &'a [u8], item: &[u8]) -> (&'a [u8], Ve
     (suffix, before, item.to_vec())
 }
 
-/// A page of version 2. `entries`: form, hint, the key's stored bytes, and all bytes.
-fn version_2_page(level: u8, prefix: &[u8], entries: &[(u16, &[u8; 4], u16, &[u8])]) -> Vec<u8> {
+/// A reference to a leaf, in its short form.
+fn short_child() -> [u8; 32] {
+    let mut child = [0; 32];
+    (child[0], child[5]) = (9, 3);
+    child
+}
+
+/// A page of level 1 with two leaves.
+fn leaves_parent() -> Vec<u8> {
+    let second = [&short_child()[..], b"m"].concat();
+    versioned_page(2, 1, b"", &[(1, &[0; 4], 0, &short_child()), (1, b"m\0\0\0", 1, &second)])
+}
+
+/// A page of version 2 or later. `entries`: form, hint, the key's stored bytes, and all bytes.
+fn versioned_page(
+    version: u8,
+    level: u8,
+    prefix: &[u8],
+    entries: &[(u16, &[u8; 4], u16, &[u8])],
+) -> Vec<u8> {
     let mut bytes = blocks_of(&page(LEVEL_OVERFLOW, 1, &[], &[]));
-    (bytes[8], bytes[9], bytes[14]) = (2, 1 + level, entries.len() as u8);
+    (bytes[8], bytes[9], bytes[14]) = (version, 1 + level.min(1), entries.len() as u8);
     (bytes[36], bytes[38]) = (prefix.len() as u8, level);
     let mut at = HEADER_BYTES + entries.len() * SLOT_BYTES;
     put(&mut bytes, at, prefix);
@@ -228,7 +265,7 @@ fn version_2_page(level: u8, prefix: &[u8], entries: &[(u16, &[u8; 4], u16, &[u8
     trimmed(&bytes)
 }
 
-/// A leaf, one with a big item and equal hints, an interior page, an overflow extent, and each short form.
+/// A leaf, one with a big item and equal hints, an interior page, an extent, each short form, marks and a patch.
 pub fn seeds() -> Vec<Vec<u8>> {
     let leaf = |prefix: &[u8], suffixes: &[&'static [u8]]| {
         let entries: Vec<_> =
@@ -264,8 +301,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
     overflow.resize(HEADER_BYTES, 0);
     put(&mut overflow, 32, &(HEADER_BYTES as u32 + 7).to_le_bytes());
     overflow.extend_from_slice(b"an item");
-    let mut short_child = [0; 32];
-    (short_child[0], short_child[5]) = (9, 3);
+    let marked = [&short_child()[..], &[0b101]].concat();
+    let parent = PageRef { id: 9, crc: 3, blocks: 1, level: 1 };
+    let parent =
+        encode_child(&ChildRef { page: parent, wide_leaves: 0, totals: Totals::default() });
+    // It replaces entry 0, inserts "g", and removes entry 1.
+    let patched =
+        [&parent[..], &[255, 0, 5], &marked, &[1, 0, 1, b'g'], &short_child(), &[1, 2]].concat();
     vec![
         leaf(b"prefix ", &[b"", b"a", b"ab", b"b\x00", b"b\x00\x00"]),
         page(0, 1, b"", &with_big),
@@ -274,8 +316,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         overflow,
         huge,
         beyond,
-        version_2_page(0, b"hash", &[(2, b"hash", 6, b"\x03\0\x05\0hash\0\x05an apple")]),
-        version_2_page(
+        versioned_page(2, 0, b"hash", &[(2, b"hash", 6, b"\x03\0\x05\0hash\0\x05an apple")]),
+        versioned_page(
+            2,
             0,
             b"hashhash\0\x05ap",
             &[
@@ -283,6 +326,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 (1, b"ron\0", 3, b"ronitem"),
             ],
         ),
-        version_2_page(1, b"", &[(1, &[0; 4], 0, &short_child)]),
+        leaves_parent(),
+        versioned_page(4, 1, b"", &[(1, &[0; 4], 0, &marked)]),
+        versioned_page(4, 2, b"", &[(0, &[0; 4], 0, &patched)]),
     ]
 }

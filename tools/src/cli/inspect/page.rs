@@ -68,6 +68,9 @@ pub(super) fn show(shard: &ShardDir, id: u64, out: &mut dyn Write) -> io::Result
             "  shown as stored: a patch in its parent may replace, insert or remove entries"
         )?;
     }
+    if reference.level == 0 {
+        writeln!(out, "  shown as stored: its reference may mark some entries as deleted")?;
+    }
     entries(&PageView::new(&buf, &[]), out)?;
     Ok(Verdict::Intact)
 }
@@ -89,7 +92,11 @@ fn entries(view: &PageView<'_>, out: &mut dyn Write) -> io::Result<()> {
         view.key_into(index, &mut bytes);
         let what = if view.level() > 0 {
             let child = view.child(index);
-            let patched = if view.patch_of(index).is_empty() { "" } else { ", patched" };
+            let patched = match (view.patch_of(index), view.level()) {
+                ([], _) => "",
+                (_, 1) => ", with dead entries",
+                _ => ", patched",
+            };
             format!("page {}, {} items{patched}", child.page.id, child.totals.items)
         } else {
             match view.value(index) {

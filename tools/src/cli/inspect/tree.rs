@@ -155,6 +155,9 @@ fn report(
     if found.version_1_pages > 0 {
         writeln!(out, "  {} of version 1", counted(found.version_1_pages, "page"))?;
     }
+    if found.dead_entries > 0 {
+        writeln!(out, "  {} still in leaves", counted(found.dead_entries, "deleted row"))?;
+    }
     for damage in &found.damages {
         writeln!(out, "  CORRUPT: {damage}")?;
     }

@@ -212,6 +212,7 @@ fn check_leaves(
     let pages: Vec<PageRef> = leaves.iter().map(|leaf| leaf.page).collect();
     read_all(shard, &pages, disk, &mut |at, bytes| match bytes {
         Some(bytes) => {
+            // No dead entry has an extent, so the marks are not needed.
             let view = PageView::new(bytes, &[]);
             for index in 0..view.count() {
                 if let Value::Overflow(extent) = view.value(index) {
