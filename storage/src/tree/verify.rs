@@ -35,6 +35,12 @@ pub enum Damage {
         /// What the page gives.
         found: Totals,
     },
+    /// The page's parent has a patch for it that is not of this page.
+    #[error("page {}: its parent's patch does not fit it", page.id)]
+    Patch {
+        /// Which page.
+        page: PageRef,
+    },
     /// A key outside the range that the page's ancestors give it.
     #[error("page {}: entry {entry} is outside the page's key range", page.id)]
     OutOfRange {
@@ -66,6 +72,8 @@ pub struct Report {
     pub version_1_pages: u64,
     /// Pages of level 1 that have a patch.
     pub patched_pages: u64,
+    /// Entries that leaves store, and their references mark as dead.
+    pub dead_entries: u64,
     /// Overflow extents.
     pub extents: u64,
     /// Blocks of all of them.
@@ -142,8 +150,11 @@ where
     ) {
         let page = &child.page;
         let Some(buf) = self.page(page) else { return };
-        let view = PageView::new(&buf).patched(patch);
-        self.report.patched_pages += u64::from(!patch.is_empty());
+        let view = PageView::new(&buf, patch);
+        if !view.fits_patch() {
+            return self.report.damages.push(Damage::Patch { page: *page });
+        }
+        self.report.patched_pages += u64::from(page.level == 1 && !patch.is_empty());
         self.report.used_bytes += u64::from(view.used_bytes());
         self.report.version_1_pages += u64::from(PageVersion::of(&buf) == PageVersion::V1);
         self.report.page_bytes += buf.len() as u64;
@@ -180,6 +191,7 @@ where
 
     fn leaf(&mut self, page: &PageRef, view: &PageView<'_>) {
         self.report.leaves += 1;
+        self.report.dead_entries += (view.as_stored().count() - view.count()) as u64;
         let mut key = Vec::new();
         for entry in 0..view.count() {
             key.clear();

@@ -10,6 +10,7 @@
 
 use forebay_core::digest::Digest;
 
+use super::page::dead::Dead;
 use super::page::{PageView, overflow_item};
 use super::{LEVELS_MAX, OverflowRef, PageRef, TreeRef, Value};
 use crate::cache::PageCache;
@@ -37,10 +38,9 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     let (mut page, mut patch) = (root.page, &[][..]);
     loop {
         let Some(bytes) = cache.get(&page) else { return Lookup::Missing(page) };
-        let view = PageView::new(bytes);
+        let view = PageView::new(bytes, patch);
         if page.level > 0 {
-            let index = view.child_index(key);
-            (page, patch) = (view.patched(patch).child_page(index), view.patch_of(index));
+            (page, patch) = view.descend(view.child_index(key));
             continue;
         }
         return in_leaf(&view, view.search(key));
@@ -84,10 +84,10 @@ pub fn keys_near(
 }
 
 fn cached_leaf<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Option<PageView<'c>> {
-    let mut view = PageView::new(cache.peek(&tree.root?.page)?).patched(&[]);
+    let mut view = PageView::new(cache.peek(&tree.root?.page)?, &[]);
     while view.level() > 0 {
-        let index = view.child_index(key);
-        view = PageView::new(cache.peek(&view.child_page(index))?).patched(view.patch_of(index));
+        let (page, patch) = view.descend(view.child_index(key));
+        view = PageView::new(cache.peek(&page)?, patch);
     }
     Some(view)
 }
@@ -123,10 +123,10 @@ pub fn lookup_together<'c>(
         let mut views = [None; TOGETHER_MAX];
         let mut places = [0; TOGETHER_MAX];
         cache.touch(going[..len].iter().map(|(_, page)| page));
-        for (view, (_, page)) in views.iter_mut().zip(&going[..len]) {
+        for (view, (i, page)) in views.iter_mut().zip(&going[..len]) {
             let bytes = cache.get(page);
             touch_lines(bytes.unwrap_or_default(), SEARCHED_BYTES);
-            *view = bytes.map(PageView::new);
+            *view = bytes.map(|bytes| PageView::new(bytes, patches[*i]));
         }
         for ((place, view), (i, _)) in places.iter_mut().zip(&views[..len]).zip(&going) {
             if let Some(view) = view {
@@ -145,9 +145,8 @@ pub fn lookup_together<'c>(
             };
             let place = view.resolve(wanted[i].1, places[at]);
             if page.level > 0 {
-                let index = view.child_at(place);
-                going[still] = (i, view.patched(patches[i]).child_page(index));
-                patches[i] = view.patch_of(index);
+                let (child, patch) = view.descend(view.child_at(place));
+                (going[still], patches[i]) = ((i, child), patch);
                 still += 1;
             } else {
                 found[i] = in_leaf(view, place);
@@ -222,6 +221,8 @@ pub struct Cursor {
     started: bool,
     positioned: bool,
     path: Vec<(PageRef, usize)>,
+    /// The dead entries of the path's leaf, so that a step needs no parent.
+    dead: Dead,
 }
 
 impl Cursor {
@@ -231,7 +232,16 @@ impl Cursor {
         let path = Vec::with_capacity(LEVELS_MAX);
         let (key, started) = (Vec::new(), false);
         let (lower, upper) = (lower.to_vec(), upper.map(<[u8]>::to_vec));
-        Cursor { direction, lower, upper, key, started, positioned: false, path }
+        Cursor {
+            direction,
+            lower,
+            upper,
+            key,
+            started,
+            positioned: false,
+            path,
+            dead: Dead::default(),
+        }
     }
 
     /// Starts over with other bounds, reusing the buffers.
@@ -281,7 +291,7 @@ impl Cursor {
                 self.positioned = false;
                 return Step::Missing(page);
             };
-            let view = PageView::new(bytes);
+            let view = PageView::of_leaf(bytes, self.dead);
             let entry = match self.direction {
                 Direction::Forward => (index < view.count()).then_some(index),
                 Direction::Backward => index.checked_sub(1),
@@ -342,7 +352,7 @@ impl Cursor {
                     Ok(i) | Err(i) => i,
                 });
                 self.path.push((page, index));
-                self.positioned = true;
+                (self.dead, self.positioned) = (view.dead(), true);
                 return Ok(());
             }
             let index = target.map_or(view.count() - 1, |key| view.child_index(key));
@@ -352,21 +362,20 @@ impl Cursor {
     }
 
     /// A view of `page`, which is at `depth` of the path. A page of level 1 (a parent of leaves) may have outdated
-    /// references to its leaves. Its own parent then holds the newer references as a *patch*, which this function
-    /// applies. If the page or its parent is not cached, the error names the missing page.
+    /// entries, and a leaf may have dead ones. The page's parent then holds the changes as a *patch*, which this
+    /// function applies. If the page or such a parent is not cached, the error names the missing page.
     fn view<'c>(
         &self,
         cache: &'c PageCache,
         depth: usize,
         page: PageRef,
     ) -> Result<PageView<'c>, PageRef> {
-        let patch = match self.path[..depth].last().filter(|_| page.level == 1) {
-            Some(&(parent, index)) => {
-                PageView::new(cache.peek(&parent).ok_or(parent)?).patch_of(index)
-            }
-            None => &[],
-        };
-        Ok(PageView::new(cache.get(&page).ok_or(page)?).patched(patch))
+        let mut patch = &[][..];
+        let parents = usize::from(2_u8.saturating_sub(page.level));
+        for &(parent, index) in &self.path[depth.saturating_sub(parents)..depth] {
+            patch = PageView::new(cache.peek(&parent).ok_or(parent)?, patch).patch_of(index);
+        }
+        Ok(PageView::new(cache.get(&page).ok_or(page)?, patch))
     }
 
     /// Goes to the next leaf in the cursor's direction; false if there is none.
@@ -409,6 +418,7 @@ impl Cursor {
             let forward = self.direction == Direction::Forward;
             if page.level == 0 {
                 self.path.push((page, if forward { 0 } else { view.count() }));
+                self.dead = view.dead();
                 return Ok(true);
             }
             let index = if forward { 0 } else { view.count() - 1 };
@@ -422,8 +432,8 @@ impl Cursor {
     #[must_use]
     pub fn key_of_missing(&self, cache: &PageCache) -> Vec<u8> {
         let mut key = self.lower.clone();
-        let parents = self.path.iter().map_while(|(page, index)| Some((cache.get(page)?, *index)));
-        for (view, index) in parents.map(|(bytes, index)| (PageView::new(bytes), index)) {
+        for (depth, &(page, index)) in self.path.iter().enumerate() {
+            let Ok(view) = self.view(cache, depth, page) else { break };
             if view.level() > 0 && index > 0 && view.compare(index, &key).is_gt() {
                 key.clear();
                 view.key_into(index, &mut key);

@@ -10,6 +10,13 @@ use crate::superblock::Superblock;
 /// WAL writes in sequence, and each would queue behind the checkpoint's pages.
 const SPLIT_DELAY_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
+/// The longest interval before a checkpoint that other work waits for, but not urgently: one that drops a tree, or the
+/// first one of a new replica, without which a split is not settled.
+const AWAITED_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
+/// How long a routine checkpoint waits for the trims that are due: enough for a quorum to choose them.
+const TRIM_DELAY_NANOS: u64 = 10 * Nanos::PER_MILLI;
+
 /// When the WAL holds more than this share of its client space, a checkpoint begins, provided that it or the
 /// next one trims [`LOG_GAIN_PART`] of that space.
 const LOG_HELD_PERCENT_MAX: u64 = 75;
@@ -27,9 +34,15 @@ pub(in crate::store) struct Schedule {
     /// A write was rejected that a checkpoint makes space for.
     pub(super) hastened: bool,
     is_early: bool,
+    /// See [`AWAITED_INTERVAL_NANOS`].
+    pub(in crate::store) is_awaited: bool,
     /// A group was split since the freeze.
     pub(super) has_split: bool,
     split_due_at: Option<Nanos>,
+    /// A change log may have rows to trim.
+    pub(super) expects_trims: bool,
+    /// When the routine checkpoint begins that waits for those trims.
+    pub(super) trims_due_at: Option<Nanos>,
     /// The last checkpoint was empty, to free pages for the next one, which follows at once.
     pub(super) cleared: bool,
     /// The checkpoint under way began because of time or volume.
@@ -66,6 +79,12 @@ impl Schedule {
         self.finished_at
     }
 
+    /// When the timer begins the next checkpoint.
+    pub(super) fn timer_at(&self, config: &StoreConfig) -> Nanos {
+        let nanos_max = if self.is_awaited { AWAITED_INTERVAL_NANOS } else { u64::MAX };
+        self.finished_at + config.checkpoint_interval_nanos.min(nanos_max)
+    }
+
     /// Sets the deadline of the checkpoint that must follow a split.
     pub(in crate::store) fn schedule_split(&mut self, now: Nanos) {
         if self.has_split {
@@ -87,6 +106,13 @@ impl Schedule {
         now: Nanos,
         work: &mut Work,
     ) -> bool {
+        if self.expects_trims
+            && self.trims_due_at.is_none()
+            && routine_at.is_some_and(|at| now >= at)
+        {
+            (self.trims_due_at, work.run_again) = (Some(now + TRIM_DELAY_NANOS), true);
+        }
+        let routine_at = self.trims_due_at.or(routine_at);
         if !(is_needed || self.is_early || routine_at.is_some_and(|at| now >= at)) {
             routine_at.into_iter().chain(self.split_due_at).for_each(|at| work.wake_by(at));
             return false;
@@ -96,8 +122,9 @@ impl Schedule {
     }
 
     /// The checkpoint that begins now satisfies all requests.
-    pub(super) fn freeze(&mut self) {
-        *self = Schedule { is_routine: self.is_routine, ..Schedule::new(false, self.finished_at) };
+    pub(super) fn freeze(&mut self, installs_snapshot: bool) {
+        let (is_routine, is_awaited) = (self.is_routine, self.has_split || installs_snapshot);
+        *self = Schedule { is_routine, is_awaited, ..Schedule::new(false, self.finished_at) };
     }
 
     /// Whether a caller waits for the checkpoint under way, or for the next.

@@ -13,6 +13,7 @@ mod agreement;
 mod compactor;
 mod crash;
 mod damage;
+mod dead_entries;
 mod digest_mark;
 mod dropped;
 mod failures;
@@ -30,6 +31,7 @@ mod rebuild;
 mod repair;
 mod reservation;
 mod salvage;
+mod schedule;
 mod scrub;
 mod shrink;
 mod snapshot;
@@ -307,7 +309,8 @@ struct Rig {
     next_item: u64,
     /// Free blocks are taken from the file's start, so that what may be reused is.
     eager: bool,
-    /// The store writes format 13, with pages of version 1, up to this checkpoint. Version 3 begins at three times that.
+    /// The store writes format 13, with pages of version 1, up to this checkpoint. Versions 3 and 4 begin at three and
+    /// four times that.
     version_2_from: u64,
 }
 
@@ -391,6 +394,9 @@ impl Rig {
             self.store.pages.allow_version_2();
             if self.store.checkpointer.number() >= 3 * self.version_2_from {
                 self.store.pages.allow_version_3();
+            }
+            if self.store.checkpointer.number() >= 4 * self.version_2_from {
+                self.store.pages.allow_version_4();
             }
             self.store.checkpointer.allow_background_freeing();
         }

@@ -155,6 +155,9 @@ fn report(
     if found.version_1_pages > 0 {
         writeln!(out, "  {} of version 1", counted(found.version_1_pages, "page"))?;
     }
+    if found.dead_entries > 0 {
+        writeln!(out, "  {} still in leaves", counted(found.dead_entries, "deleted row"))?;
+    }
     for damage in &found.damages {
         writeln!(out, "  CORRUPT: {damage}")?;
     }
@@ -177,7 +180,7 @@ fn for_each_below(
     visit: &mut Visit<'_>,
 ) -> io::Result<()> {
     let Some(buf) = intact_page(shard, page) else { return Ok(()) };
-    let view = PageView::new(&buf).patched(patch);
+    let view = PageView::new(&buf, patch);
     let mut key = Vec::new();
     for index in 0..view.count() {
         if view.level() > 0 {
