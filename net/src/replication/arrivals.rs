@@ -35,12 +35,13 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
 
 use super::Proposal;
-use super::flow::SLACK_BYTES;
 use super::followers::GROUPS_AT_ONCE;
 use super::member::{A_MEMBER, Members, emptied};
 
 /// With three replicas, a shard takes so many bytes as a follower for each that it writes as a leader.
 const FOLLOWED_PER_LED: i64 = 2;
+/// The most that leaders or followers can save, which bounds the wait of the other side.
+const SURPLUS_BYTES_MAX: i64 = 256 << 10;
 
 /// A buffered Accept.
 #[derive(Debug)]
@@ -70,15 +71,14 @@ pub(super) struct Arrivals {
     late_bytes: usize,
     /// Approximate write units of the entries staged since the last call.
     taken_in: Units,
-    /// What followers have staged beyond their share; negative if the leaders are ahead. Each side can save at most
-    /// [`SLACK_BYTES`], which bounds the wait of the other.
+    /// What followers have staged beyond their share; negative if the leaders are ahead.
     surplus_bytes: i64,
 }
 
 impl Arrivals {
     fn count_staged(&mut self, bytes: usize, units: Units) {
         self.taken_in += units;
-        self.surplus_bytes = (self.surplus_bytes + bytes as i64).min(SLACK_BYTES as i64);
+        self.surplus_bytes = (self.surplus_bytes + bytes as i64).min(SURPLUS_BYTES_MAX);
     }
 }
 
@@ -118,7 +118,7 @@ impl Members {
     /// Counts what the leaders have written by going first. Tables that are not paced thus use up nobody's turn.
     pub fn count_gone_first(&mut self, bytes: u64) {
         let surplus_bytes = self.arrivals.surplus_bytes - FOLLOWED_PER_LED * bytes as i64;
-        self.arrivals.surplus_bytes = surplus_bytes.max(-(SLACK_BYTES as i64));
+        self.arrivals.surplus_bytes = surplus_bytes.max(-SURPLUS_BYTES_MAX);
     }
 
     /// Passes a message and its entries to the replica, behind any buffered entries of the same ballot.

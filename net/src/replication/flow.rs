@@ -48,7 +48,7 @@ const BUFFER_WINDOWS: u64 = 2;
 /// The part of a limit that counts as small. A WAL keeps up if it lacks less than this part of the window.
 const SMALL_PART: u64 = 4;
 /// The bytes of another class of work behind which a client's write may queue.
-pub(super) const SLACK_BYTES: u64 = 128 << 10;
+const SLACK_BYTES: u64 = 128 << 10;
 /// Elastic work earns this part of the bytes that the leaders write.
 const ELASTIC_PART: u64 = 8;
 
@@ -104,7 +104,7 @@ pub(super) struct Flow {
 
 impl Flow {
     pub(super) fn new(me: Peer, window_bytes: u64) -> Flow {
-        Flow { me, window_bytes, room_bytes: u64::MAX, ..Flow::default() }
+        Flow { me, window_bytes, room_bytes: window_bytes, ..Flow::default() }
     }
 
     /// Begins a new measurement of all WALs' lag.
@@ -144,15 +144,16 @@ impl Flow {
             let passed = log.still_since.map_or(0, |_| passed);
             let still_since = log.still_since.filter(|_| log.moved_bytes == 0);
             log.still_since = log.lacks(1).then(|| still_since.unwrap_or(now));
-            match others {
+            let is_stalled = log.is_still(if is_own { FLUSH_NANOS_MAX } else { STALL_NANOS }, now);
+            // A stall says nothing about the speed afterwards.
+            match others.filter(|_| !is_stalled) {
                 Some(others) => log.compare(others, passed, lagging == 1, is_own, window),
                 None => log.race = Race::default(),
             }
-            let condition =
-                match log.is_still(if is_own { FLUSH_NANOS_MAX } else { STALL_NANOS }, now) {
-                    true => Some(Condition::Stalled(Stall::Unexplained)),
-                    false => log.race.is_slow.then_some(Condition::Slow),
-                };
+            let condition = match is_stalled {
+                true => Some(Condition::Stalled(Stall::Unexplained)),
+                false => log.race.is_slow.then_some(Condition::Slow),
+            };
             log.verdict = condition.map(|it| (it, log.verdict.map_or(now, |(_, since)| since)));
             if log.reached && log.verdict.is_none() {
                 self.ahead_bytes = self.ahead_bytes.max(log.behind_bytes);
@@ -266,6 +267,10 @@ impl Log {
     /// Continues the race of a lagging WAL. `others` is what the fastest other one has taken in the `passed` time.
     fn compare(&mut self, others: u64, passed: u64, is_alone: bool, is_own: bool, window: u64) {
         let race = &mut self.race;
+        // Every write waits for the own WAL, so the others cannot show their speed. It is slow for as long as it lags.
+        if is_own && race.is_slow {
+            return;
+        }
         let runs_free = race.is_slow || race.probe_bytes.is_some();
         if is_alone || runs_free {
             race.own = (race.own.0 + self.moved_bytes, race.own.1 + passed);
@@ -288,7 +293,7 @@ impl Log {
         };
         if race.others.1 >= nanos {
             let [own, others] = [race.own, race.others].map(|it| it.0 as f64 / it.1 as f64);
-            *race = Race { is_slow: others >= factor * own, ..Race::default() };
+            *race = Race { is_slow: others > factor * own, ..Race::default() };
         }
     }
 }
@@ -415,6 +420,15 @@ mod tests {
     }
 
     #[test]
+    fn writes_wait_again_for_a_follower_that_returns_from_a_stall_at_a_moderate_speed() {
+        let mut logs = Logs::new([200_000, 0, 200_000]);
+        logs.run(4_000, 100_000);
+        logs.speeds[1] = 40_000;
+        logs.run(2_000, 100_000);
+        assert_eq!(logs.flow.verdict(Peer(1)), None);
+    }
+
+    #[test]
     fn the_lag_of_an_unreachable_follower_does_not_outlast_its_absence() {
         for is_reached in [true, false] {
             let Logs { mut flow, now, .. } = Logs::new([0; 3]);
@@ -444,9 +458,11 @@ mod tests {
 
     #[test]
     fn an_own_wal_that_alone_lags_for_three_seconds_is_slow_until_it_has_caught_up() {
-        let mut logs = Logs::new([10_000, 200_000, 200_000]);
-        logs.run(3_100, 100_000);
-        assert!(matches!(logs.flow.verdict(ME), Some((Condition::Slow, _))));
+        let mut logs = Logs::new([90_000, 200_000, 200_000]);
+        for millis in [3_100, 1_500, 1_500] {
+            logs.run(millis, 100_000);
+            assert!(matches!(logs.flow.verdict(ME), Some((Condition::Slow, _))));
+        }
         logs.speeds[0] = 1_000 * WINDOW;
         logs.run(1, 100_000);
         assert_eq!(logs.flow.verdict(ME), None);

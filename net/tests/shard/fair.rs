@@ -144,18 +144,17 @@ fn the_slowest_shard_gives_a_third_of_its_rate_to_the_partitions_that_it_leads()
     for ((place, member), to) in led.zip([0, 256, 512]) {
         cluster.admin(place, &AdminCommand::MoveLeader { group: member.group, to });
     }
-    cluster.millis(400);
-    // A shard has no window until it has proposed a write. A flood in that turn would put the follower out of reach.
-    for ids in [1..30, 30..9_000] {
-        let mut frames = SendBuf::new();
-        for id in ids {
-            let item = bytes(&item(&id.to_string(), "x".repeat(900)));
-            frame::append(&mut frames, id, &put(table, &item));
-        }
-        cluster.millis(100);
-        // Each node takes the writes of the partitions that it leads.
-        (0..3).for_each(|place| _ = cluster.connect_and_send(place, &frames));
+    cluster.millis(500);
+    let mut frames = SendBuf::new();
+    for id in 1..9_000 {
+        frame::append(
+            &mut frames,
+            id,
+            &put(table, &bytes(&item(&id.to_string(), "x".repeat(900)))),
+        );
     }
+    // Each node takes the writes of the partitions that it leads.
+    (0..3).for_each(|place| _ = cluster.connect_and_send(place, &frames));
     let [before, after] = [250, 1_000].map(|steps| {
         for step in 0..steps {
             cluster.nodes[0].pages_hang = step % 25 != 0;

@@ -36,8 +36,8 @@ use crate::shard::scheduler::{Class, Lane};
 
 /// The most requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
-/// The most requests that may wait for their table's share of the CPU or of a router's connection (`Wait::Share`), and
-/// the most responses that may wait for their log entries to be chosen. Beyond that, the shard rejects new requests.
+/// The most responses that may wait for their log entries to be chosen. Beyond that, the shard rejects new requests.
+/// Half as many requests may wait for their table's share of the CPU or of a router's connection (`Wait::Share`).
 pub(super) const IN_FLIGHT_MAX: usize = 65_536;
 /// Requests that wait for splits to finish have their own limits: this part of the general ones.
 const FENCED_PART: usize = 4;
@@ -355,7 +355,7 @@ impl Waiting {
     pub(super) fn can_queue(&self, wait: Wait, bytes: usize) -> bool {
         let counts = &self.counts;
         match wait {
-            Wait::Share(_) => counts.share < IN_FLIGHT_MAX && self.may_stall(),
+            Wait::Share(_) => counts.share < IN_FLIGHT_MAX / 2 && self.may_stall(),
             Wait::Page(_) | Wait::Space | Wait::Stalled(_) => self.may_stall(),
             Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Turn(_) => counts.turn < STALLED_MAX && counts.held_bytes < HELD_BYTES_MAX,
