@@ -288,7 +288,7 @@ impl Replication {
     ) -> Result<Slot, NotDivided> {
         let begun = self.members.split(store, group, order, self.version(), now);
         if let Err(NotDivided::NotNow(NotSplit::NotDurable { since, .. })) = begun {
-            self.checkpoint_requests.send(
+            self.checkpoint_requests.send_for_split(
                 &self.members,
                 &mut self.mesh.links,
                 store,

@@ -19,7 +19,7 @@
 //! |---|---|---|
 //! | `Members` | runs the Paxos replicas | `member`, `outbox`, `arrivals`, `elections`, `round_trips`, `trim` |
 //! | | handles slow, full or unreachable shards | `conditions`, `flow`, `followers`, `full_disks`, `reachability` |
-//! | | changes a group's members, and splits groups | `membership`, `splitting`, `halves` |
+//! | | changes a group's members, and splits groups | `membership`, `splitting`, `halves`, `checkpoint_requests` |
 //! | `Mesh` | keeps the node list, and decides which shards have links | `mesh`, `partners`, `roster`, `compat` |
 //! | `StateTransfers` | copies data to new, outdated or corrupt replicas | [`state_transfer`], `repair` |
 //! | `Comparisons` | finds replicas whose contents differ | `compare` |
@@ -65,6 +65,7 @@
 
 mod arrivals;
 mod broken_links;
+mod checkpoint_requests;
 mod compare;
 mod compat;
 mod conditions;
@@ -206,7 +207,7 @@ pub struct Replication {
     risks: risks::Risks,
     reporting: membership::Reporting,
     broken_links: broken_links::BrokenLinks,
-    checkpoint_requests: splitting::CheckpointRequests,
+    checkpoint_requests: checkpoint_requests::CheckpointRequests,
     handoffs: within_node::Handoffs,
     /// The earliest expiry of the leases under which this turn has served reads. None if no read has needed a lease.
     reads_stand_until: Option<Nanos>,
@@ -388,6 +389,7 @@ impl Replication {
         }
         let (members, links) = (&mut self.members, &mut self.mesh.links);
         fx.run_again |= self.transfers.turn(members, store, links, now);
+        self.checkpoint_requests.send_for_wal(members, links, store, now);
         if self.mesh.features.comparisons {
             self.comparisons.turn(members, store, links, now);
         }

@@ -17,7 +17,6 @@
 use forebay_core::changes;
 use forebay_core::changes::feed::ParentRun;
 use forebay_core::ids::Slot;
-use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
 use forebay_core::paxos::{At, NotSplit, Replica, Settings, SplitEntry, SplitTerms};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::{Lineage, Split};
@@ -30,10 +29,6 @@ use thiserror::Error;
 use super::Event;
 use super::member::{Member, Members};
 use crate::condition::Condition;
-use crate::link::Links;
-
-/// Between two requests for a checkpoint. The first may have met one that began too early.
-const CHECKPOINT_AGAIN_NANOS: u64 = 5 * Nanos::PER_SECOND;
 
 /// Where to divide a partition, and what its group was founded with.
 #[derive(Clone, Debug)]
@@ -200,49 +195,6 @@ impl Members {
             if self.find(parent).is_some_and(|parent| parent.serves) {
                 self.command(store, child, now, Replica::stand);
             }
-        }
-    }
-}
-
-/// The groups whose replicas were recently asked for checkpoints, and when.
-#[derive(Debug, Default)]
-pub(super) struct CheckpointRequests(Vec<(GroupOrdinal, Nanos)>);
-
-impl CheckpointRequests {
-    /// Has the group's replicas write the checkpoints that a split waits for.
-    pub(super) fn send(
-        &mut self,
-        members: &Members,
-        links: &mut Links,
-        store: &mut Store,
-        group: GroupOrdinal,
-        since: Slot,
-        now: Nanos,
-    ) {
-        self.0.retain(|(_, at)| now < *at + CHECKPOINT_AGAIN_NANOS);
-        if self.0.iter().any(|(known, _)| *known == group) {
-            return;
-        }
-        self.0.push((group, now));
-        let Members { liveness, list, .. } = members;
-        let member = list[group.0 as usize].as_deref().expect(super::member::A_MEMBER);
-        for id in member.replica.without_checkpoint(since, At { now, liveness, random: 0 }) {
-            if id == member.id {
-                store.checkpointer.want();
-                continue;
-            }
-            let Some((route, peer)) = members.route_to(group, id) else { continue };
-            // No checkpoint has this slot: so a new one begins there, and no transfer.
-            let ask = SnapshotAsk {
-                group: route.group.0,
-                from: route.from.0,
-                to: route.to.0,
-                transfer: 0,
-                at_least: SLOT_MAX,
-                part: 0,
-                after: &[],
-            };
-            links.send_large(peer, &ask);
         }
     }
 }

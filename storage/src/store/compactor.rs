@@ -71,6 +71,8 @@ const BETWEEN_EIGHTHS: u64 = 2;
 /// Of the log, in eighths: what may be trimmed is, farther behind its head. With what a checkpoint's
 /// interval adds to that, little of it ever lies beyond [`SPAN_EIGHTHS`].
 const KEPT_EIGHTHS: u64 = 2;
+/// The eighths of the WAL that members' entries may take before writes are refused.
+pub(super) const FULL_EIGHTHS: u64 = 4;
 /// Steps of [`Store::history_level`](crate::store::Store::history_level) in a whole log.
 const LEVELS: u64 = 32;
 /// Entries of at most this part of their group's items are worth keeping, however old.
@@ -216,17 +218,20 @@ impl Compactor {
     /// Whether entries of this member are refused, so that other groups' writes go on.
     pub(super) fn history_is_full(&self, group: GroupOrdinal, groups: &Groups) -> bool {
         // A single member's entries leave with the next checkpoint, which paces them.
-        self.takes_more_than(4, group, groups)
+        self.takes_more_than(FULL_EIGHTHS, group, groups)
             && !(groups.is_standalone() && groups.member(group).is_sole())
     }
 
     /// Whether all members take more than so many eighths of the log, and this one more than its
     /// share.
     fn takes_more_than(&self, eighths: u64, group: GroupOrdinal, groups: &Groups) -> bool {
-        let all = groups.history_bytes();
         let own = groups.member(group).history_bytes();
-        all > self.log_config.client_bytes() / 8 * eighths
-            && own * groups.member_count() as u64 >= all
+        self.all_take_more_than(eighths, groups)
+            && own * groups.member_count() as u64 >= groups.history_bytes()
+    }
+
+    pub(super) fn all_take_more_than(&self, eighths: u64, groups: &Groups) -> bool {
+        groups.history_bytes() > self.log_config.client_bytes() / 8 * eighths
     }
 
     /// Does one turn's copying.

@@ -51,3 +51,21 @@ fn the_compactor_works_only_while_a_member_is_away() {
     two_laps(&mut world);
     assert_eq!(two_laps(&mut world), 0);
 }
+
+#[test]
+fn a_shard_with_a_small_wal_does_not_wait_for_the_timers_of_peers_with_large_ones() {
+    let checkpoint_interval_nanos = 3_600 * Nanos::PER_SECOND;
+    let small = StoreConfig { checkpoint_interval_nanos, ..store_config() };
+    let mut large = StoreConfig { overlay_generation_bytes: 16 << 20, ..small };
+    large.log.segments = 128;
+    let mut world = World::of_configs(&[small, large, large]);
+    world.found(BUSY as usize, [0, 1, 2]);
+    world.idle(1_000);
+    for _ in 0..small.log.capacity_bytes() / 3_000 {
+        put(&mut world, BUSY, 3_000);
+    }
+    world.idle(11_000);
+    let applied =
+        [0, 1, 2].map(|node| world.nodes[node].store.groups.applied_slot(GroupOrdinal(BUSY)));
+    assert_eq!(applied, [applied[1]; 3]);
+}

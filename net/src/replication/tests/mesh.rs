@@ -10,6 +10,12 @@ const LEASE_MILLIS: u64 = LivenessSettings::DEFAULT.lease_nanos / Nanos::PER_MIL
 impl World {
     /// Three nodes without groups. Shard `s` of node `n` has the index `NODES * s + n`.
     pub(super) fn of_shards(shards: usize, config: StoreConfig) -> World {
+        World::of_configs(&vec![config; NODES * shards])
+    }
+
+    /// The same, with a configuration for each shard.
+    pub(super) fn of_configs(configs: &[StoreConfig]) -> World {
+        let shards = configs.len() / NODES;
         let mut topology = topology();
         for (place, node) in topology.nodes.iter_mut().enumerate() {
             let at = |port: usize| SocketAddr::from(([127, 0, 0, 1], (port + place) as u16));
@@ -19,7 +25,7 @@ impl World {
         let (mut world, topology) =
             (World::new([MemberRole::Storage; NODES], 1), Arc::new(topology));
         world.nodes.clear();
-        for index in 0..NODES * shards {
+        for (index, &config) in configs.iter().enumerate() {
             let mut disk = SimDisk::new(config.log.capacity_bytes(), 2 * BLOCK_BYTES as u64);
             let store = open(index, config, &mut disk, world.now);
             let replication = start_shard(index, &store, &topology, world.now);
