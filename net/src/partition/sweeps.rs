@@ -104,7 +104,7 @@ impl Partition {
         let all = &mut log.agenda.sweeps;
         led.counted_bytes = led.sweeper.used_bytes();
         (all.sweepers, all.used_bytes) = (all.sweepers + 1, all.used_bytes + led.counted_bytes);
-        let shares = if all.used_bytes < MEMORY_BYTES { 8 } else { 2 * all.sweepers };
+        let shares = if all.used_bytes < MEMORY_BYTES { 8 } else { 3 * all.sweepers };
         led.sweeper.memory_bytes = MEMORY_BYTES / shares;
         Some(self.sweeper.insert(led))
     }

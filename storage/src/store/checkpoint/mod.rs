@@ -365,7 +365,8 @@ impl Checkpointer {
         let nanos = now.since(self.schedule.finished_at).max(nanos_min);
         let left_nanos = self.config.checkpoint_interval_nanos.saturating_sub(nanos);
         // The overlay may fill before the timer ends.
-        let growth = (left_nanos as f64 / nanos as f64).min(1.0 / memtable.overlay().fill().active);
+        let growth_max = (1.0 / memtable.overlay().fill().active - 1.0).max(0.0);
+        let growth = (left_nanos as f64 / nanos as f64).min(growth_max);
         (2.0 * reservation::active_blocks_max(memtable, pages) as f64 * growth) as u64
     }
 

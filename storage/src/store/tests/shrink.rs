@@ -10,7 +10,8 @@ fn short_key(number: usize) -> Vec<u8> {
 
 /// A store with a node's intervals, in which one in 20 of `count` items is left, and its file's former bytes.
 fn shrunk(seed: u64, count: usize, bytes: usize) -> (Rig, u64, u64) {
-    let (overlay_generation_bytes, checkpoint_interval_nanos) = (1 << 20, 30 * Nanos::PER_SECOND);
+    let (overlay_generation_bytes, checkpoint_interval_nanos) =
+        (1 << 20, CHECKPOINT_INTERVAL_NANOS);
     let config =
         StoreConfig { overlay_generation_bytes, checkpoint_interval_nanos, ..trim::roomy() };
     let mut rig = Rig::new(config, seed);

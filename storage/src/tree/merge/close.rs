@@ -113,6 +113,7 @@ impl Merge {
     fn has_little_to_pack(&self, cache: &PageCache) -> bool {
         let (open, builder) = (&self.open[self.open.len() - 1], &self.builders[0]);
         open.child.page.level == 0
+            && open.opened_clean
             && !builder.is_underfull(None)
             && builder.unused_bytes(&open.view(cache)).is_some_and(|bytes| bytes <= DEAD_BYTES_MAX)
     }
@@ -121,7 +122,8 @@ impl Merge {
     fn leave_patched(&mut self, cache: &mut PageCache, space: &SpaceMap) -> bool {
         let [.., parent, open] = &mut self.open[..] else { return false };
         let page = open.child.page;
-        if open.must_go(space) {
+        // A patch lengthens the parent, which on a full disk might have to split although nothing is freed.
+        if open.must_go(space) || space.cannot_grow() {
             return false;
         }
         let old = (page, &open.view(cache));

@@ -7,8 +7,9 @@
 //!   level 0      a  b' x  c
 //! ```
 //!
-//! The merge rewrites the page of level 1 if its patch would be too long, or if it would split or join the page
-//! anyway. That takes the blocks that the same change would take without patches, so nothing is reserved for it.
+//! The merge rewrites the page of level 1 if its patch would be too long, or if the disk is full. Of a page that splits,
+//! it may keep the second half. A rewrite takes the blocks that the same change would take without patches, so nothing
+//! is reserved for it.
 //!
 //! A patch follows its entry's key, and lists *edits* in the order of the entries. In version 3, each edit replaces a
 //! reference: it has the stored entry's index in one byte, and the reference in its short form. Version 4 can also

@@ -69,7 +69,10 @@ pub(super) fn show(shard: &ShardDir, id: u64, out: &mut dyn Write) -> io::Result
         )?;
     }
     if reference.level == 0 {
-        writeln!(out, "  shown as stored: its reference may mark some entries as deleted")?;
+        writeln!(
+            out,
+            "  shown as stored: its reference may mark some entries as deleted or moved"
+        )?;
     }
     entries(&PageView::new(&buf, &[]), out)?;
     Ok(Verdict::Intact)

@@ -156,7 +156,7 @@ fn report(
         writeln!(out, "  {} of version 1", counted(found.version_1_pages, "page"))?;
     }
     if found.dead_entries > 0 {
-        writeln!(out, "  {} still in leaves", counted(found.dead_entries, "deleted row"))?;
+        writeln!(out, "  {} still in leaves", counted(found.dead_entries, "deleted or moved row"))?;
     }
     for damage in &found.damages {
         writeln!(out, "  CORRUPT: {damage}")?;
