@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::support::{
     Hits, OwnedChild, ReadyLine, bench, conditions_and_queries, conditions_and_queries_succeeded,
-    fails, report, succeeds, tool,
+    fails, pace, report, succeeds, tool,
 };
 
 const ACCESS_KEY: &str = "AKIDTEST";
@@ -247,7 +247,7 @@ fn a_table_is_created_loaded_and_read_with_signed_requests() {
     let hits = Hits {
         records: 500,
         value_bytes: 50,
-        shape: "--connections 4 --depth 2",
+        shape: &format!("--connections 4 --depth 2 {}", pace()),
         workloads: &["a", "d", "e", "f"],
         says: &["PAY_PER_REQUEST", "in-test"],
     };
@@ -268,7 +268,7 @@ fn conditional_puts_and_queries_use_the_sort_key() {
     let target = "--target TARGET --workload conditions.toml";
     succeeds(&signed(&format!("load {target}"), address, dir.path()));
     assert_eq!(endpoint.keys.lock().unwrap().as_ref().unwrap().as_array().unwrap().len(), 2);
-    let run = format!("run {target} --duration 1 --warmup 0 --report r");
+    let run = format!("run {target} --duration 1 --warmup 0 --report r {}", pace());
     succeeds(&signed(&run, address, dir.path()));
     conditions_and_queries_succeeded(&report(&dir.path().join("r")));
     // A table with another key is not taken.
@@ -284,7 +284,7 @@ fn a_ledger_on_this_api_is_kept_and_throttled_puts_are_errors() {
     let dir = tempfile::tempdir().unwrap();
     let run = "run --target TARGET --workload ledger --ledger ledger --records 100 --connections 4 \
                --duration 1 --report r";
-    succeeds(&signed(run, address, dir.path()));
+    succeeds(&signed(&format!("{run} {}", pace()), address, dir.path()));
     let json = report(&dir.path().join("r"));
     assert!(json["errors"].as_u64().unwrap() > 0, "{json}");
     let first = json["first_error"].as_str().unwrap();
@@ -342,7 +342,7 @@ fn over_tls_everything_is_the_same_and_a_stranger_is_not_believed() {
     assert!(words.contains("--ca-file"), "{words}");
     let ledger = "run TARGET --ca-file ca.pem --workload ledger --ledger ledger --records 50 \
                   --connections 2 --duration 1";
-    succeeds(&run(ledger));
+    succeeds(&run(&format!("{ledger} {}", pace())));
     let verified = succeeds(&run("verify-ledger TARGET --ca-file ca.pem --ledger ledger"));
     assert!(verified.contains("0 missing, 0 stale, 0 damaged"), "{verified}");
 }

@@ -7,7 +7,7 @@ use forebay_launcher::require_program;
 use crate::support::stores::{ETCD, Store};
 use crate::support::{
     Hits, bench, can_store, conditions_and_queries, conditions_and_queries_succeeded, durable_dir,
-    fails, report, succeeds,
+    fails, pace, report, succeeds,
 };
 
 #[test]
@@ -16,7 +16,7 @@ fn load_then_run_gives_a_report_of_hits() {
     let hits = Hits {
         records: 2000,
         value_bytes: 50,
-        shape: "--connections 4 --depth 8 --threads 2",
+        shape: &format!("--connections 4 --depth 8 --threads 2 {}", pace()),
         workloads: &["a", "d", "e", "f"],
         says: &["etcd_version", "linearizable"],
     };
@@ -27,8 +27,11 @@ fn load_then_run_gives_a_report_of_hits() {
 fn conditional_puts_and_queries_succeed_on_loaded_records_and_fail_on_others() {
     let Some(etcd) = Store::start(ETCD) else { return };
     conditions_and_queries(etcd.dir.path());
-    let run = "run --target TARGET --workload conditions.toml --duration 1 --warmup 0 --report r";
-    succeeds(&etcd.bench(run));
+    let run = format!(
+        "run --target TARGET --workload conditions.toml --duration 1 --warmup 0 --report r {}",
+        pace()
+    );
+    succeeds(&etcd.bench(&run));
     let json = report(&etcd.dir.path().join("r"));
     assert!(json["errors"].as_u64().unwrap() > 0, "no record is there: {json}");
     assert!(json["first_error"].as_str().unwrap().contains("the condition failed"), "{json}");
@@ -56,10 +59,11 @@ fn large_values_pass_the_flow_control_of_both_sides() {
 #[test]
 fn a_ledger_on_etcd_is_kept() {
     let Some(etcd) = Store::start(ETCD) else { return };
-    succeeds(&etcd.bench(
+    succeeds(&etcd.bench(&format!(
         "run --target TARGET --workload ledger --ledger ledger --records 100 --connections 4 \
-         --depth 2 --duration 1",
-    ));
+         --depth 2 --duration 1 {}",
+        pace()
+    )));
     let text = succeeds(&etcd.bench("verify-ledger --target TARGET --ledger ledger"));
     assert!(text.contains("0 missing, 0 stale, 0 damaged"), "{text}");
 }

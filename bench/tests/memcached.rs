@@ -1,7 +1,7 @@
 //! The whole tool against a real memcached, where one is installed.
 
 use crate::support::stores::{MEMCACHED, Store};
-use crate::support::{Hits, fails};
+use crate::support::{Hits, fails, pace};
 
 #[test]
 fn load_then_run_gives_a_report_of_hits() {
@@ -9,7 +9,7 @@ fn load_then_run_gives_a_report_of_hits() {
     let hits = Hits {
         records: 2000,
         value_bytes: 5000,
-        shape: "--connections 4 --depth 8",
+        shape: &format!("--connections 4 --depth 8 {}", pace()),
         workloads: &["a", "d", "f"],
         says: &["memcached_version", "in memory alone"],
     };

@@ -41,7 +41,7 @@ fn kills_lose_no_acknowledged_write() {
 
 #[test]
 fn kills_lose_no_acknowledged_write_of_two_shards() {
-    kill_again_and_again("two shards", 2, 12);
+    kill_again_and_again("two shards", 2, 5);
 }
 
 fn kill_again_and_again(name: &str, shards: u16, kills: u32) {

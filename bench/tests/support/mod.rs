@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use forebay_core::testing::or_soak;
 pub(crate) use forebay_launcher::{OwnedChild, ReadyLine, signal, skip};
 use forebay_launcher::{require_direct, require_io_uring};
 
@@ -163,6 +164,11 @@ impl Server {
     pub(crate) fn pause(&self) {
         signal(&self.process.0, "STOP");
     }
+}
+
+/// The pace of a run whose speed does not matter. A closed loop keeps all cores busy, so only the soak has one.
+pub(crate) fn pace() -> &'static str {
+    or_soak("--rate 200", "")
 }
 
 /// A scenario with what only some stores can do, written into `dir`.

@@ -507,9 +507,11 @@ fn many_slow_peers_together_cost_bounded_memory() {
     let big_key = key("big");
     let clients: Vec<Client> = (0..200).map(|_| sim.connect(0)).collect();
     let before = sim.hosts[0].metrics.replies[0].get();
+    // All replies together are at least three times the bound.
+    let requests = or_soak(16, 50);
     for client in &clients {
         sim.peer(*client).takes_replies = false;
-        for _ in 0..50 {
+        for _ in 0..requests {
             sim.ask(*client, &get(table, &big_key));
         }
     }
@@ -521,7 +523,7 @@ fn many_slow_peers_together_cost_bounded_memory() {
     }
     for _ in 0..2_000 {
         sim.step();
-        if clients.iter().all(|client| sim.peer(*client).order.len() == 50) {
+        if clients.iter().all(|client| sim.peer(*client).order.len() == requests) {
             return;
         }
     }

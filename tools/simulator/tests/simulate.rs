@@ -39,7 +39,7 @@ fn no_restore_mixes_the_histories_of_a_cluster_and_its_copies() {
 
 #[test]
 fn every_write_is_in_the_addressed_cluster_despite_reused_addresses_clones_and_recoveries() {
-    for seed in 0..or_soak(9, 60) {
+    for seed in 0..or_soak(3, 60) {
         let stats = clean(&runs::identities(seed));
         assert!(stats.acknowledged_entries > 50, "seed {seed}: {stats:?}");
         // A twin stops, or both nodes of the replaced cluster.
@@ -52,8 +52,8 @@ fn every_write_is_in_the_addressed_cluster_despite_reused_addresses_clones_and_r
 fn every_operation_ends_while_one_node_is_sick() {
     let first = Vec::from_iter((0..Case::COUNT).map(Case::of));
     assert_eq!(BTreeSet::from_iter(&first).len(), 4 * NodeFault::ALL.len(), "all cases differ");
-    // The quick seeds have each fault once.
-    for seed in 0..or_soak(NodeFault::ALL.len() as u64, Case::COUNT) {
+    // Four seeds hit the system leader and another node, each drained and not.
+    for seed in 0..or_soak(4, Case::COUNT) {
         let (stats, case) = (clean(&runs::sick_node(seed)), Case::of(seed));
         let skipped = u64::from(!case.is_drained);
         assert_eq!(stats.operations_ended + skipped, Operation::ALL.len() as u64, "{case:?}");
@@ -64,8 +64,8 @@ fn every_operation_ends_while_one_node_is_sick() {
 
 #[test]
 fn leaders_of_far_zones_never_overlap_and_settle_in_the_leading_zone() {
-    // The quick seeds have 70 and 200 ms.
-    for seed in 1..or_soak(3, 25) {
+    // The quick seed has 200 ms.
+    for seed in or_soak(2..3, 1..25) {
         let stats = clean(&runs::far_zones(seed));
         assert!(stats.leadership_changes > 2 && stats.acknowledged_entries > 50, "{stats:?}");
     }
@@ -394,7 +394,7 @@ fn indexes_equal_their_table_and_the_stream_has_each_change_once() {
         Options { archive: true, ..indexed(2, 3) },
         Options { splits: true, ..indexed(4, 3) },
     ];
-    for options in runs.into_iter().take(or_soak(2, 8)) {
+    for options in runs.into_iter().take(or_soak(1, 8)) {
         let stats = clean(&options);
         assert!(stats.index_rows > 100 && stats.stream_records > 100, "{stats:?}");
         assert!(stats.expired_items > 0 && stats.strong_index_reads > 0, "{stats:?}");

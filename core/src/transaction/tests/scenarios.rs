@@ -14,6 +14,7 @@ use super::model::{
     AT_MOST_ONCE, ATOMIC, COMMIT_TIMES, CONSISTENT_READS, SERIALIZABLE, Scenario, TRUE_ANSWERS,
 };
 use crate::planted::Bug;
+use crate::testing::or_soak;
 
 fn check(name: &str, mut scenario: Scenario) {
     scenario.faults_max += std::env::var("FOREBAY_MORE_FAULTS").map_or(0, |it| it.parse().unwrap());
@@ -124,17 +125,23 @@ fn plain_writes_come_before_or_after_a_transaction() {
 fn transactions_on_the_same_items_are_serializable() {
     check("write skew", write_skew());
     let jobs = &[TRANSFER, Write("b", &[(Add, Z), (Delete, X)])];
-    check("opposite orders", scenario(jobs, (2, &[Pause, Recovery]), &["two committed"]));
+    check(
+        "opposite orders",
+        scenario(jobs, (or_soak(1, 2), &[Pause, Recovery]), &["two committed"]),
+    );
 }
 
 #[test]
 fn a_token_commits_at_most_once() {
     check("retry", retry());
     let faults = &[Pause, NewLeader, Recovery];
-    check("retry, two faults", Scenario { faults, faults_max: 2, ..retry() });
+    check("retry, more faults", Scenario { faults, faults_max: or_soak(1, 2), ..retry() });
     check("retry at the home", retry_at_the_home());
     let jobs = &[SINGLE, TRANSFER];
-    check("other actions", scenario(jobs, (2, &[Timeout, Pause, Split(X)]), &["mismatch"]));
+    check(
+        "other actions",
+        scenario(jobs, (or_soak(1, 2), &[Timeout, Pause, Split(X)]), &["mismatch"]),
+    );
 }
 
 #[test]
@@ -166,7 +173,7 @@ fn an_equal_request_commits_once_whichever_principal_sends_it() {
 #[test]
 fn different_requests_with_one_token_exclude_each_other_only_for_one_principal() {
     let jobs = &[SINGLE, Write("a", &[(Add, X), (Add, W)])];
-    let faults = (1, &[Timeout, NewLeader, SplitHomeTable][..]);
+    let faults = (1, or_soak(&[SplitHomeTable][..], &[Timeout, NewLeader, SplitHomeTable][..]));
     for (principals, sometimes) in
         [(&["ada", "ada"], &["mismatch"]), (&["ada", "bob"], &["two committed"])]
     {

@@ -24,6 +24,7 @@ use forebay_core::message::peer::{GroupReport, Marks};
 use forebay_core::paxos::{Az, Change as MemberChange, ConfigurationAt, MemberId};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
+use forebay_core::testing::or_soak;
 
 use super::*;
 
@@ -237,8 +238,8 @@ fn begin(version: ClusterVersion, random_seed: u64) -> SystemState {
 }
 
 #[test]
-fn a_table_of_100_000_partitions_is_made_read_and_deleted_in_slices() {
-    let count = 100_000;
+fn a_table_of_very_many_partitions_is_made_read_and_deleted_in_slices() {
+    let count = or_soak(20_000, 100_000);
     let mut world = World::new(ClusterVersion::NEWEST);
     let told = |world: &mut World, what: &str| {
         let mut nanos = std::mem::take(&mut world.nanos);

@@ -213,13 +213,19 @@ fn configuration_of(three: &Three) -> Configuration {
 #[test]
 fn a_flipped_bit_in_the_log_of_members_costs_them_slots_or_their_identity_and_never_a_promise() {
     let mut sum = [0; 3];
+    let is_covered = |[harmless, unknown, lost]: [u64; 3]| {
+        harmless > 20 && unknown > 0 && unknown + lost > 20 && lost > 5
+    };
     for seed in 11..14 {
+        if seed >= or_soak(12, 14) && is_covered(sum) {
+            break;
+        }
         let found = flip_the_log(sample(seed));
         sum.iter_mut().zip(found).for_each(|(sum, found)| *sum += found);
     }
     let [harmless, unknown, lost] = sum;
     eprintln!("log: {harmless} harmless, {unknown} with unknown slots, {lost} with lost members");
-    assert!(harmless > 20 && unknown > 0 && unknown + lost > 20 && lost > 5);
+    assert!(is_covered(sum));
 }
 
 /// Flips of one node's log: harmless ones, those that made slots unknown, and those that cost a member.

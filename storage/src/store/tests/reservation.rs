@@ -44,7 +44,8 @@ fn put_any(rig: &mut Rig, group: u64, keys: usize, bytes: usize) -> Result<Ticke
 
 #[test]
 fn rewriting_everything_over_and_over_takes_three_times_the_tree_and_what_is_in_memory() {
-    for (keys, generation) in [(8_000, 4 << 20), (20_000, 4 << 20), (20_000, 2 << 20)] {
+    let cases = [(8_000, 4 << 20), (20_000, 4 << 20), (20_000, 2 << 20)];
+    for (keys, generation) in cases.into_iter().take(or_soak(1, 3)) {
         let mut rig = Rig::new(config(generation, 24), 2);
         let group = rig.create();
         for number in 0..keys {

@@ -11,6 +11,7 @@ use forebay_core::message::peer::SnapshotHead;
 use forebay_core::message::peer::snapshot::push_entry;
 use forebay_core::paxos::{At, ConfigurationAt, Input, MemberRole};
 use forebay_core::split::Lineage;
+use forebay_core::testing::or_soak;
 
 use super::member::Watch;
 use super::three::{GROUP, NODES, Three, member};
@@ -217,7 +218,12 @@ impl Three {
 #[test]
 fn members_left_behind_get_snapshots_whatever_crashes() {
     let (mut installed, mut cut_off, mut struck, mut crashes) = (0, 0, 0, 0);
+    let (installed_min, struck_min, crashes_min) = or_soak((4, 2, 8), (20, 10, 40));
     for seed in 0..5 {
+        let is_covered = installed > installed_min && struck > struck_min && crashes > crashes_min;
+        if seed >= or_soak(2, 5) && is_covered {
+            break;
+        }
         let mut three = Three::new(seed, [MemberRole::Storage; NODES]).with_snapshots();
         for round in 0..6 {
             let away = three.random.below(NODES);
@@ -241,7 +247,7 @@ fn members_left_behind_get_snapshots_whatever_crashes() {
         "{installed} snapshots installed, {cut_off} cut off, {struck} crashes during one, {crashes} \
          crashes"
     );
-    assert!(installed > 20 && struck > 10 && crashes > 40);
+    assert!(installed > installed_min && struck > struck_min && crashes > crashes_min);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use forebay_core::item::Item;
 use forebay_core::message::{
     CreateTableRequest, DeleteTableRequest, PutRequest, ReturnValues, ScanRequest,
 };
+use forebay_core::testing::or_soak;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupInfo, RestorePoint};
 use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, VerifyOptions, claiming,
@@ -206,11 +207,13 @@ fn the_third_year_costs_what_the_second_does_and_its_oldest_backup_restores() {
     rig::run(async |host| {
         let site = Site::new(host).await;
         let (pump, maintenance) = (site.pump(), site.maintenance());
+        // Even the short year is much longer than backups and the archive are kept.
+        let year_days: u32 = or_soak(120, 365);
         let (mut kept, mut years) = (VecDeque::new(), [[0; 4]; 3]);
         let live = async {
             let (orders, mut temporary) =
                 (site.create("orders").await, site.create("day-first").await);
-            for day in 0..3 * 365 {
+            for day in 0..3 * year_days {
                 site.put(&orders, day).await;
                 let next = site.create(&format!("day-{day:04}")).await;
                 site.delete(&std::mem::replace(&mut temporary, next)).await;
@@ -222,14 +225,17 @@ fn the_third_year_costs_what_the_second_does_and_its_oldest_backup_restores() {
                 let (desk, objects) =
                     (site.host.shared.borrow(), site.store.objects.contents().len() as u64);
                 let today = [objects, site.store.requests.take(), desk.system_bytes, desk.groups];
-                years[day as usize / 365].iter_mut().zip(today).for_each(|(sum, it)| *sum += it);
+                years[(day / year_days) as usize]
+                    .iter_mut()
+                    .zip(today)
+                    .for_each(|(sum, it)| *sum += it);
                 assert_eq!(maintenance.last_error(), None, "day {day}");
             }
         };
         beside(join(pump.run(), maintenance.run()), live).await;
         println!(
             "objects, requests, system bytes and groups a day: {:?}",
-            years.map(|it| it.map(|sum| sum / 365))
+            years.map(|it| it.map(|sum| sum / u64::from(year_days)))
         );
         for (second, third) in years[1].into_iter().zip(years[2]) {
             assert!(second.abs_diff(third) < second / 10, "{years:?}");

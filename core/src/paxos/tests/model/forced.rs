@@ -166,7 +166,7 @@ impl Model for Loss {
 
 /// The properties that are broken or reached.
 fn discoveries(model: Loss) -> Vec<&'static str> {
-    let checker = model.checker().target_state_count(states_max() / 2).spawn_bfs().join();
+    let (checker, _) = search(&model, states_max() / 2, PROGRESS, model.small.bug);
     checker.discoveries().into_keys().collect()
 }
 

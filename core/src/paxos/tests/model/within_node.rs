@@ -116,8 +116,8 @@ fn a_move_within_a_node_keeps_agreement_and_one_vote_a_node() {
     let election = Budget { elections: 1, writes: 1, ..Budget::default() };
     let crash = Budget { elections: 1, crashes: 1, ..Budget::default() };
     for (done, budget) in [(0, election), (1, election), (0, crash), (1, crash)] {
-        let checker = WithinNode::new(done, budget).checker().target_state_count(states_max());
-        let checker = checker.spawn_bfs().join();
+        let model = WithinNode::new(done, budget);
+        let (checker, _) = search(&model, states_max(), PROGRESS, model.small.bug);
         let (unique, visits) = (checker.unique_state_count(), checker.state_count());
         let depth = checker.max_depth();
         println!(

@@ -23,6 +23,7 @@ use forebay_core::message::{
     DescribeTableRequest, ErrorCode, GetRequest, Kind, compat,
 };
 use forebay_core::routing::KeyRange;
+use forebay_core::testing::or_soak;
 
 use super::*;
 use reply::Reply;
@@ -540,11 +541,11 @@ fn divide(world: &mut World) {
 
 #[test]
 fn no_write_is_carried_out_twice_and_none_that_was_acknowledged_is_missing() {
-    let ends = (0..300).map(live_through);
+    let ends = (0..or_soak(100, 300)).map(live_through);
     let [done, refused, unknown] =
         ends.reduce(|a, b| [a[0] + b[0], a[1] + b[1], a[2] + b[2]]).unwrap();
     assert!(done > refused + unknown, "{done} {refused} {unknown}");
-    assert!(refused > 100 && unknown > 100, "{done} {refused} {unknown}");
+    assert!(refused.min(unknown) > or_soak(15, 100), "{done} {refused} {unknown}");
 }
 
 forebay_core::catches! {

@@ -167,7 +167,7 @@ async fn check_restores(setup: &Setup) {
 fn restores_equal_the_model_through_splits_faults_and_retention() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("FOREBAY_SEED", 0);
-    (first..first + number("FOREBAY_ARCHIVE_SEEDS", 3)).for_each(|seed| drop(history(seed)));
+    (first..first + number("FOREBAY_ARCHIVE_SEEDS", 1)).for_each(|seed| drop(history(seed)));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Zones that are lost, flap, are drained and return.
 
 use forebay_core::message::peer::GroupLoad;
+use forebay_core::testing::or_soak;
 
 use super::*;
 use crate::cluster::placement::zones::Obstacle;
@@ -325,7 +326,11 @@ fn a_cluster_that_has_had_three_nodes_says_how_many_to_add() {
 fn groups_end_in_three_zones_and_never_have_three_voters_in_one_whatever_fails_or_is_drained() {
     let clusters: [&[u16]; 3] = [FIVE, &[1, 2, 3, 1, 1], &[1, 2, 3, 1, 2, 3, 1]];
     let mut shared = 0;
+    let enough = or_soak(200, 1_000);
     for seed in 0..60 {
+        if seed >= or_soak(12, 60) && shared > enough {
+            break;
+        }
         let azs = clusters[seed as usize % clusters.len()];
         let mut world = World::in_zones(seed, azs, 5);
         world.loses = true;
@@ -348,7 +353,7 @@ fn groups_end_in_three_zones_and_never_have_three_voters_in_one_whatever_fails_o
         world.pass_with(70, 2);
         assert!(world.is_whole_with(1), "seed {seed}");
     }
-    assert!(shared > 1_000, "{shared}");
+    assert!(shared > enough, "{shared}");
 }
 
 forebay_core::catches! {
