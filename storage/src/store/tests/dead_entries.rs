@@ -1,4 +1,5 @@
-//! A store whose tree has dead entries: power cuts, digests, the scrubber, the page mover, a drop and a full disk.
+//! A store whose tree has dead entries: power cuts, digests, snapshots, the scrubber, the page mover, a drop and a
+//! full disk.
 
 use super::three::contents_digest;
 use super::*;
@@ -11,7 +12,7 @@ fn short_key(number: usize) -> [u8; 8] {
     (usize::MAX / 2 + number).to_be_bytes()
 }
 
-fn dead_entries(rig: &mut Rig, group: u64) -> u64 {
+pub(super) fn dead_entries(rig: &mut Rig, group: u64) -> u64 {
     let tree = rig.store.groups.get(rig.ordinal(group)).checkpoint_tree;
     verify(ShardId(3), &tree, &mut |page| space::read(&mut rig.disk, page), &mut |_| {})
         .dead_entries
@@ -85,6 +86,28 @@ fn the_digest_at_a_slot_has_no_dead_entry() {
         rig.store.reports.take_digests(&mut digests);
         assert_eq!(Vec::from_iter(digests.iter().map(|it| it.digest)), [Some(digest)]);
     }
+}
+
+#[test]
+fn a_snapshot_has_no_dead_entry() {
+    let (mut rig, group) = marked(6);
+    let (pin, head) = rig.store.pin_snapshot(rig.ordinal(group), Slot(1), rig.now).expect("a slot");
+    let mut found = Items::new();
+    loop {
+        let after = found.last_key_value().map_or(Vec::new(), |(key, _)| key.clone());
+        match rig.store.read_snapshot(pin, &after, rig.now) {
+            SnapshotRead::Part { entries, last } => {
+                let entries = forebay_core::message::peer::snapshot::entries(entries);
+                found.extend(entries.map(|(key, item)| (key.to_vec(), item.to_vec())));
+                if last {
+                    break;
+                }
+            }
+            SnapshotRead::NotYet { .. } => rig.pump(),
+            SnapshotRead::Damaged | SnapshotRead::Gone => panic!("it is pinned"),
+        }
+    }
+    assert!(found == rig.model.chosen[&group] && head.items == found.len() as u64);
 }
 
 #[test]

@@ -184,6 +184,29 @@ fn items_of(watch: &mut Watch) -> Items {
 }
 
 #[test]
+fn a_rebuild_sees_no_dead_entries_on_either_side() {
+    let mut pair = Pair::new(tiny(), 1, 400, 40);
+    for (side, watch) in [&mut pair.source, &mut pair.receiver].into_iter().enumerate() {
+        watch.rig.store.pages.allow_version_4();
+        // A leaf that splits keeps the entries of its other half as dead ones.
+        for numbers in [(0..180).step_by(2), (1 + 2 * side as u8..180).step_by(18)] {
+            for number in numbers {
+                let key = [0x80, 0, 0, 0, 0, 0, 0, number];
+                while !watch.rig.store.forge(watch.group, &key, &item(1, 1_100)) {
+                    watch.rig.now.0 += Nanos::PER_MILLI;
+                    watch.settle();
+                }
+            }
+            watch.checkpoint();
+        }
+        assert!(dead_entries::dead_entries(&mut watch.rig, GROUP.0) > 5);
+    }
+    pair.rebuild(|_| {});
+    let Rig { store, disk, .. } = &mut pair.receiver.rig;
+    space::assert_no_leak(store, disk);
+}
+
+#[test]
 fn a_rebuild_arrives_at_the_sources_items_whatever_differs() {
     for seed in 0..12 {
         let (count, one_in) = ([0, 9, 400][seed as usize % 3], [1, 3, 40, 1][seed as usize % 4]);
