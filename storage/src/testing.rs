@@ -18,6 +18,5 @@ pub fn skip(why: impl Display) {
 #[cfg(test)]
 pub(crate) fn seeds(count: u64) -> impl Iterator<Item = u64> {
     let first = std::env::var("FOREBAY_SEED").map_or(0, |seed| seed.parse().expect("a number"));
-    let seeds = first..first + forebay_core::testing::or_soak(count, 300);
-    seeds.inspect(|seed| println!("seed {seed}"))
+    first..first + forebay_core::testing::or_soak(count, 300)
 }

@@ -154,7 +154,9 @@ impl Partition {
             (row.payload.is_empty() && row.version < floor).then_some(row.version)
         };
         let new = std::iter::from_fn(|| led.sweeper.take_expired(floor)).take(NEW_TOMBSTONES_MAX);
-        let mut keys = Vec::from_iter(new.filter(|key| log.store.is_unfrozen(log.group, key)));
+        let mut keys = Vec::from_iter(
+            new.filter(|key| log.store.memtable.is_unfrozen(log.group, key, &log.store.groups)),
+        );
         if led.sweeper.is_busy(log.now) {
             let is_expired = |value: &[u8]| expired_version(value).is_some();
             keys.extend(log.store.pages.keys_near(log.group, key, &log.store.groups, is_expired));

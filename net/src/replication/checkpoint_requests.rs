@@ -53,7 +53,9 @@ impl CheckpointRequests {
         store: &Store,
         now: Nanos,
     ) {
-        if !store.is_history_full() || self.for_wal.is_some_and(|at| now < at + AGAIN_NANOS) {
+        if !store.compactor.is_any_history_full(&store.groups)
+            || self.for_wal.is_some_and(|at| now < at + AGAIN_NANOS)
+        {
             return;
         }
         self.for_wal = Some(now);

@@ -72,7 +72,7 @@ const BETWEEN_EIGHTHS: u64 = 2;
 /// interval adds to that, little of it ever lies beyond [`SPAN_EIGHTHS`].
 const KEPT_EIGHTHS: u64 = 2;
 /// The eighths of the WAL that members' entries may take before writes are refused.
-pub(super) const FULL_EIGHTHS: u64 = 4;
+const FULL_EIGHTHS: u64 = 4;
 /// Steps of [`Store::history_level`](crate::store::Store::history_level) in a whole log.
 const LEVELS: u64 = 32;
 /// Entries of at most this part of their group's items are worth keeping, however old.
@@ -230,7 +230,13 @@ impl Compactor {
             && own * groups.member_count() as u64 >= groups.history_bytes()
     }
 
-    pub(super) fn all_take_more_than(&self, eighths: u64, groups: &Groups) -> bool {
+    /// Whether the members' entries take so much of the WAL that the largest groups' writes are refused.
+    #[must_use]
+    pub fn is_any_history_full(&self, groups: &Groups) -> bool {
+        self.all_take_more_than(FULL_EIGHTHS, groups)
+    }
+
+    fn all_take_more_than(&self, eighths: u64, groups: &Groups) -> bool {
         groups.history_bytes() > self.log_config.client_bytes() / 8 * eighths
     }
 

@@ -106,16 +106,6 @@ impl Store {
         self.memtable.overlay().get(number, key, KeyHash::of(number, key))?.item
     }
 
-    /// Whether the group owns the key, and no checkpoint has frozen the key's last chosen write. A write that replaces
-    /// that one before the next checkpoint keeps it out of the pages.
-    #[must_use]
-    pub fn is_unfrozen(&self, group: GroupOrdinal, key: &[u8]) -> bool {
-        let (number, (first, end)) = (self.groups.in_overlay(group), self.groups.borders(group));
-        first <= key
-            && end.is_none_or(|end| key < end)
-            && self.memtable.overlay().is_active(number, key, KeyHash::of(number, key))
-    }
-
     /// Reads up to [`TOGETHER_MAX`] chosen items with overlapping cache misses. `reads[i]` is the result of
     /// [`Store::get`] for `wanted[i]`.
     pub fn get_together<'s>(&'s self, wanted: &[(GroupOrdinal, &[u8])], reads: &mut [Read<'s>]) {

@@ -492,12 +492,6 @@ impl Store {
         self.compactor.history_level(&self.groups)
     }
 
-    /// Whether the members' entries take so much of the WAL that the largest groups' writes are refused.
-    #[must_use]
-    pub fn is_history_full(&self) -> bool {
-        self.compactor.all_take_more_than(super::compactor::FULL_EIGHTHS, &self.groups)
-    }
-
     /// Whether the WAL has enough space to keep log entries of this group that could be trimmed, but that a lagging
     /// follower still needs.
     #[must_use]

@@ -31,8 +31,8 @@ const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
 /// The response size below which a read of change records waits for uncached B-tree pages, instead of returning the
 /// records that it has. Without this wait, a backlog that must be read from disk would be delivered in small batches.
 const COLD_BYTES_MIN: usize = 64 << 10;
-/// How long a response that is already large enough still waits for uncached pages, if they belong to a partition that
-/// has contributed few records. Without this wait, that partition's delivery would fall behind the others.
+/// How long a response that is already large enough still waits for uncached pages. The partitions of a response
+/// share one round of deliveries, so one whose read stops early would fall behind the others.
 const COLD_WAIT_NANOS: u64 = 20 * Nanos::PER_MILLI;
 /// The bytes that each journal entry or partition adds to the counted size of a response, on top of its contents.
 /// Entries without contents thus count too, which bounds the work of one turn.
@@ -108,7 +108,6 @@ pub(super) fn read_all(
     reply: &mut ChangeReply,
 ) -> Option<PageRef> {
     let (mut outcomes, mut bytes, mut missing) = (Vec::new(), 0, None);
-    let mut is_any_short = false;
     for wanted in reads {
         if bytes >= RESPONSE_BYTES {
             break;
@@ -124,7 +123,6 @@ pub(super) fn read_all(
         if let Ok(RangeEnd::Wait(page)) = end {
             groups.store.fetch(page);
             missing = Some(page);
-            is_any_short |= record_bytes < COLD_BYTES_MIN;
         }
         outcomes.push(match end {
             Ok(RangeEnd::Exhausted) => ReadOutcome::All(reply.records.len() - records),
@@ -138,7 +136,7 @@ pub(super) fn read_all(
     reply.definitions.push(to_json(&outcomes).into_bytes());
     let is_small = reply.records.is_empty()
         || bytes < COLD_BYTES_MIN
-        || is_any_short && groups.now.since(caller.arrived_at) < COLD_WAIT_NANOS;
+        || groups.now.since(caller.arrived_at) < COLD_WAIT_NANOS;
     missing.filter(|_| is_small && may_wait(groups, caller))
 }
 

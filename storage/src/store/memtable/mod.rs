@@ -87,6 +87,16 @@ impl Memtable {
         }
     }
 
+    /// Whether the group owns the key, and no checkpoint has frozen the key's last chosen write. A write that replaces
+    /// that one before the next checkpoint keeps it out of the pages.
+    #[must_use]
+    pub fn is_unfrozen(&self, group: GroupOrdinal, key: &[u8], groups: &Groups) -> bool {
+        let (number, (first, end)) = (groups.in_overlay(group), groups.borders(group));
+        first <= key
+            && end.is_none_or(|end| key < end)
+            && self.overlay().is_active(number, key, KeyHash::of(number, key))
+    }
+
     /// The least claim of the entries that are staged now.
     #[inline]
     #[must_use]

@@ -45,6 +45,7 @@ pub(super) fn marked(seed: u64) -> (Rig, u64) {
 #[test]
 fn no_power_cut_revives_a_dead_entry_while_pages_move() {
     for seed in seeds(2) {
+        println!("seed {seed}");
         let (mut rig, group) = marked(seed);
         for _ in 0..12 {
             rig.store.holes.allow(true);
@@ -168,6 +169,7 @@ fn deletes_on_a_full_disk_mark_nothing_and_free_every_page() {
 #[test]
 fn a_tree_with_dead_entries_survives_a_power_cut_at_each_step_of_its_checkpoint() {
     for seed in seeds(1) {
+        println!("seed {seed}");
         let (mut rig, group) = marked(seed);
         change_a_few(&mut rig, group);
         let number = rig.store.checkpointer.number();

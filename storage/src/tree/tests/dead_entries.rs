@@ -87,6 +87,7 @@ impl Tree {
 #[test]
 fn a_tree_with_dead_entries_behaves_like_an_ordered_map() {
     for seed in seeds(3) {
+        println!("seed {seed}");
         let mut tree = Tree::marked(seed);
         for round in 0..20 {
             let (count, deletes) = ([1, 20, 150][tree.random.below(3)], [30, 60, 100][round % 3]);
@@ -125,6 +126,7 @@ fn a_tree_is_halved_by_its_live_entries() {
 #[test]
 fn no_piece_of_a_cut_tree_revives_a_dead_entry() {
     for seed in seeds(6) {
+        println!("seed {seed}");
         let mut tree = Tree::marked(seed);
         let (cuts, changes) = (cut::some_cuts(&tree.model, &mut tree.random), tree.changes(40, 70));
         cut::cut(&mut tree.store, &tree.model, &changes, &cuts);
@@ -134,6 +136,7 @@ fn no_piece_of_a_cut_tree_revives_a_dead_entry() {
 #[test]
 fn every_crash_image_of_a_tree_with_dead_entries_is_one_checkpoint() {
     for seed in seeds(1) {
+        println!("seed {seed}");
         let mut tree = Tree::marked(seed);
         let (before, batch) = (tree.model.clone(), tree.changes(30, 70));
         tree.store.merge(&batch);
