@@ -27,8 +27,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Operation;
 use super::share::WHOLE;
+use super::{BURST_SECONDS, Operation};
 use crate::liveness::Peer;
 use crate::planted::{self, Bug};
 use crate::time::Nanos;
@@ -49,6 +49,8 @@ const KEPT_MILLIS: i128 = 30;
 /// thousandths of a unit a second.
 const EVEN_PARTS: u64 = 16;
 const WANTED_MIN: u64 = 10_000;
+/// A smaller demand, in thousandths of a unit a second, is the remainder of a moving average.
+const WANTED_IDLE: u64 = 100;
 /// An upper bound on a shard's demand and burst capacity, in thousandths of a unit, that keeps
 /// sums and products from overflowing.
 const MOST: u64 = 1 << 50;
@@ -138,6 +140,8 @@ impl Sum {
 /// The shards' reported demand for each table, from which a GAC server computes their grants.
 #[derive(Debug, Default)]
 pub struct GrantServer {
+    /// When a shard last reported demand, a debt or saturation, or the list of shards changed.
+    busy_at: Nanos,
     shards: BTreeMap<Peer, Shard>,
 }
 
@@ -149,7 +153,7 @@ impl GrantServer {
             let new = || Shard { heard_at: now, ..Shard::default() };
             (peer, before.remove(&peer).unwrap_or_else(new))
         };
-        self.shards = shards.map(known).collect();
+        (self.shards, self.busy_at) = (shards.map(known).collect(), now);
     }
 
     /// Records a shard's reports, which replace its earlier ones.
@@ -169,6 +173,18 @@ impl GrantServer {
             saved: report.saved.clamp(-(MOST as i64), MOST as i64),
             ..report
         }));
+        if !has_room || shard.reports.iter().any(|it| it.wanted >= WANTED_IDLE || it.saved < 0) {
+            self.busy_at = now;
+        }
+    }
+
+    /// Whether the next round of grants may be up to a second late. Without demand, the shards have even shares. After
+    /// a second for each shard, every shard has therefore saved a second of each table's full capacity, and can serve
+    /// all of its demand from that until the grants follow.
+    #[must_use]
+    pub fn is_idle(&self, now: Nanos) -> bool {
+        let seconds = now.since(self.busy_at) / Nanos::PER_SECOND;
+        seconds.min(BURST_SECONDS as u64) > self.shards.len() as u64
     }
 
     /// Recomputes all grants. Returns false, and grants nothing, if a shard has yet to report.

@@ -540,6 +540,20 @@ fn what_a_partition_saved_waits_while_a_member_elsewhere_has_no_room() {
     assert!(shard.saturated(now + SECOND).is_empty(), "it was not said again");
 }
 
+#[test]
+fn grants_may_be_late_only_once_every_shard_has_saved_a_second_of_the_whole_capacity() {
+    let (mut server, at) = (GrantServer::default(), |second| Nanos(second * SECOND));
+    server.set_shards((0..3).map(Peer), at(0));
+    let idle = Report { table: TABLE.0, operation: Operation::Write, wanted: 5, saved: 0 };
+    let (wanted, in_debt) = (Report { wanted: 500, ..idle }, Report { saved: -1, ..idle });
+    for (start, has_room, report) in [(10, true, wanted), (20, true, in_debt), (30, false, idle)] {
+        assert!(server.is_idle(at(start)));
+        server.report(Peer(1), has_room, std::iter::once(report), at(start));
+        server.report(Peer(1), true, std::iter::once(idle), at(start + 2));
+        assert!(!server.is_idle(at(start + 3)) && server.is_idle(at(start + 4)));
+    }
+}
+
 fn on_demand(now: Nanos) -> Admission {
     let mut shard = Admission::new(Caps::default(), now);
     shard.set_capacity(TABLE, Capacity::OnDemand, [(1, 1); 2], now);

@@ -11,7 +11,7 @@
 //! configuration, because they accept grants from any server that polls them. With several servers,
 //! each polls every shard, and a shard uses the grants of two.
 //!
-//! If no table has a limit, a server polls only once a second. A server on standby does not poll at all.
+//! If no table has a limit, a server polls only once a second, and nearly as rarely while all such tables are idle. A server on standby does not poll at all.
 //!
 //! Servers also tell all shards which shards are saturated, because a burst of writes loads every
 //! replica of a group.
@@ -45,6 +45,8 @@ pub use metrics::GacMetrics;
 /// The interval between polls, and the interval while no table has a limit.
 const POLL_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const LOOK_NANOS_CALM: u64 = Nanos::PER_SECOND;
+/// The interval while all tables are idle. It is shorter than the silence after which a shard counts as missing.
+const POLL_NANOS_IDLE: u64 = 800 * Nanos::PER_MILLI;
 /// The interval while a shard has not reported yet.
 const LOOK_NANOS_FIRST: u64 = 20 * Nanos::PER_MILLI;
 /// How long a stopping server waits for rejected clients to read their errors.
@@ -187,8 +189,8 @@ impl Gac {
             Some(reports) => self.grants.report(by, reply.has_room, reports.into_iter(), now),
             None => self.has_more = true,
         }
-        if self.tables == 0 && !reply.reports.is_empty() {
-            // A table has a limit now, so there is capacity to distribute.
+        if !reply.reports.is_empty() && !self.grants.is_idle(now) {
+            // There is capacity to distribute, perhaps after a pause.
             self.poll_at = self.poll_at.min(now + POLL_NANOS);
         }
         self.sources.answered(at, GRANTS, by, now);
@@ -317,6 +319,7 @@ impl Machine for Gac {
             let pause = match (self.is_whole, self.tables) {
                 (false, _) => LOOK_NANOS_FIRST,
                 (true, 0) => LOOK_NANOS_CALM,
+                (true, _) if self.grants.is_idle(now) => POLL_NANOS_IDLE,
                 (true, _) => POLL_NANOS,
             };
             // Keep a fixed cadence, because a grant is valid for just over three intervals.
