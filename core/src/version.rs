@@ -95,6 +95,8 @@ impl ClusterVersion {
     /// Links begin with a [probe](crate::message::peer::Probe), and mark acknowledgements that overtake. A link uses
     /// both as soon as its two ends support this version.
     pub const LINK_PROBES: ClusterVersion = ClusterVersion(17);
+    /// The system group's leader sends each change of the certificates' rights to all nodes.
+    pub const PUSHED_RIGHTS: ClusterVersion = ClusterVersion(17);
     /// A recovery keeps the access keys and pairings of a system group whose replicas have all lost their votes.
     pub const RECOVERED_SECRETS: ClusterVersion = ClusterVersion(17);
     /// An access key may say whether its clients' invocation ids are used.

@@ -5,12 +5,16 @@
 //!                         ──► KeyList ─────────────►       ──► KeyList ─────────────►
 //! ```
 //!
-//! Both poll at a fixed rate, and get the complete list when it has changed. The cache is kept through any outage.
-//! Its age is the time since the leader last confirmed it.
+//! Both poll, and get the complete list when it has changed. The cache is kept through any outage. Its age is the
+//! time since the leader last confirmed it.
 //!
 //! From cluster version 17 on, the response to the same poll is a page of the
 //! [access list](forebay_dynamodb::auth::AccessList), which also has the policies. A server of an older release still
 //! responds with a `KeyList`, which lacks the keys that a policy could deny.
+//!
+//! A server that responds with pages also signals every change, so it is polled only once a second and after each
+//! signal. The leader ends MemDS's long poll for tables, and MemDS announces its identity to its routers again. A poll
+//! for keys is never held, because its round trip counts towards the age, and the age orders two servers' lists.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +27,14 @@ use crate::admin::{AdminAnswer, KeyCommand, KeyList};
 /// cluster starts without keys, at revision 0.
 const CONCURRENT_NANOS: u64 = Nanos::PER_SECOND;
 
+/// The interval between polls of a server that signals changes.
+pub(crate) const SIGNALLED_POLL_NANOS: u64 = Nanos::PER_SECOND;
+
+/// Whether the response shows that its sender has nothing new, and will signal the next change.
+pub(crate) fn is_settled(answer: &AdminAnswer) -> bool {
+    matches!(answer, AdminAnswer::Access(AccessAnswer::Page(page)) if page.after == page.revision)
+}
+
 /// What a server has received of both kinds of list.
 #[derive(Debug, Default)]
 pub(crate) struct AccessCache {
@@ -31,6 +43,9 @@ pub(crate) struct AccessCache {
     /// Whether the access list counts, not the list of keys.
     follows: bool,
 }
+
+/// See [`AccessCache::revisions`].
+pub(crate) type Revisions = (Option<(u64, bool)>, Option<u64>, bool, bool);
 
 /// What a response changes for a verifier.
 #[derive(Clone, Debug)]
@@ -46,6 +61,12 @@ impl AccessCache {
     /// The next poll.
     pub(crate) fn poll(&self) -> KeyCommand {
         KeyCommand::Fetch { revision: self.keys.revision(), after: Some(self.follower.after()) }
+    }
+
+    /// Changes whenever the responses to routers do, apart from their age.
+    pub(crate) fn revisions(&self) -> Revisions {
+        let list = self.follower.list().map(|it| (it.revision(), it.lacks_secrets()));
+        (list, self.keys.revision(), self.follows, self.drives_encrypted())
     }
 
     pub(crate) fn has_list(&self) -> bool {

@@ -29,7 +29,7 @@
 //!
 //! # Access keys
 //! Once a router has asked for the access keys of the DynamoDB API, the MemDS server polls the system group's leader
-//! for those keys.
+//! for those keys. It signals each change to its routers; see `access_keys`.
 //!
 //! # Limits
 //! Memory grows only with the number of partitions and tables. Clients that do not read their responses are paused,
@@ -60,7 +60,7 @@ use forebay_core::message::{
 use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 
-use crate::access_keys::AccessCache;
+use crate::access_keys::{AccessCache, Revisions, SIGNALLED_POLL_NANOS, is_settled};
 use crate::admin::{AdminAnswer, AdminCommand, KeyCommand, RoutesPage, SECRETS_DENIED};
 use crate::audit::Sender;
 use crate::clients::{self, Clients, Kept};
@@ -78,7 +78,7 @@ pub use metrics::MemdsMetrics;
 const PARTITIONS: usize = 0;
 const TABLES: usize = 1;
 const KEYS: usize = 2;
-/// The minimum interval between polls for access keys.
+/// The interval between polls for access keys, unless the leader signals changes.
 const KEYS_PAUSE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// The limit on lookups in one frame.
 pub const QUESTIONS_MAX: usize = 4096;
@@ -188,6 +188,8 @@ pub struct Memds {
     metrics: Arc<MemdsMetrics>,
     report: Arc<Mutex<Vec<ShardReport>>>,
     has_been_complete: bool,
+    /// The access keys that this thread's clients were last notified of.
+    signalled: Option<Revisions>,
     now: Nanos,
     check_at: Nanos,
     /// The earliest time at which the server may check again which shards are due for a poll.
@@ -210,6 +212,7 @@ impl Memds {
             metrics,
             report: Arc::default(),
             has_been_complete: false,
+            signalled: None,
             now,
             check_at: now,
             report_at: now,
@@ -270,6 +273,14 @@ impl Memds {
                     *known = Known { generation, ..Known::default() };
                 }
             }
+        }
+    }
+
+    /// Makes the routers poll for the access keys, if those have changed.
+    fn signal_keys(&mut self) {
+        let revisions = self.shared.read().keys.as_ref().map(AccessCache::revisions);
+        if std::mem::replace(&mut self.signalled, revisions) != revisions {
+            self.clients.announce(&self.identity());
         }
     }
 
@@ -423,10 +434,15 @@ impl Memds {
         let source = self.sources.get(at);
         let asked_at = source.asked_at(KEYS).ok_or(Trouble::Nonsense)?;
         let polled = AdminAnswer::in_frame(frame);
+        // Each response with the tables hastens the poll, and there is one every second.
+        let pause_nanos = match polled.as_ref().is_some_and(is_settled) {
+            true => 2 * SIGNALLED_POLL_NANOS,
+            false => KEYS_PAUSE_NANOS,
+        };
         let is_paging = polled
             .zip(self.shared.write().keys.as_mut())
             .is_some_and(|(answer, keys)| keys.update(answer, asked_at, self.now).1);
-        source.answered(KEYS, self.now, if is_paging { 0 } else { KEYS_PAUSE_NANOS });
+        source.answered(KEYS, self.now, if is_paging { 0 } else { pause_nanos });
         Ok(())
     }
 
@@ -451,6 +467,9 @@ impl Memds {
         self.metrics.lists_taken.add(1);
         self.metrics.lists_again.add(u64::from(taken.is_err()));
         self.sources.answered(at, list, by, now);
+        if list == TABLES {
+            self.sources.get(at).hasten(KEYS);
+        }
         Ok(())
     }
 
@@ -600,10 +619,13 @@ impl Machine for Memds {
         }
         self.follow_guard();
         self.check_at = self.check_at.max(self.paused_until);
-        if !self.polls {
-            self.check_at = now + STOP_NANOS_MAX;
-        } else if now >= self.check_at {
-            self.check_shards(fx);
+        if now >= self.check_at {
+            self.signal_keys();
+            if self.polls {
+                self.check_shards(fx);
+            } else {
+                self.check_at = now + CHECK_NANOS_COMPLETE;
+            }
         }
         let [open, paused] = &mut self.counted;
         self.metrics.connections_open.set_part(open, self.clients.open_count() as u64);

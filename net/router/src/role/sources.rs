@@ -93,6 +93,8 @@ enum Phase {
 struct Question {
     asked_at: Option<Nanos>,
     ask_at: Nanos,
+    /// The next one is due without a pause, because the response to this one may be outdated.
+    is_hastened: bool,
 }
 
 /// The connection to one shard.
@@ -176,7 +178,7 @@ impl Sources {
         now: Nanos,
     ) -> Result<(), Trouble> {
         let source = &mut self.all[at as usize];
-        source.questions[IDENTITY] = Question { asked_at: None, ask_at: now + REST_NANOS.1 };
+        source.questions[IDENTITY] = Question { ask_at: now + REST_NANOS.1, ..Question::default() };
         let shown = match guard::affiliation_in(frame) {
             // A keepalive.
             None if source.pass.is_some() => return Ok(()),
@@ -511,15 +513,15 @@ impl Source {
         let mut out = SendBuf::new();
         let numbers = if self.pass.is_some() { 0..QUESTIONS } else { IDENTITY..IDENTITY + 1 };
         for number in numbers {
-            let Question { asked_at, ask_at } = self.questions[number];
-            if asked_at.is_some() || now < ask_at {
+            let Question { asked_at, ask_at, is_hastened } = self.questions[number];
+            if asked_at.is_some() || (now < ask_at && !is_hastened) {
                 continue;
             }
             if number == IDENTITY {
                 guard::append_request(&mut out);
             }
             if number == IDENTITY || question(self, number, &mut out) {
-                self.questions[number].asked_at = Some(now);
+                self.questions[number] = Question { asked_at: Some(now), ..Question::default() };
             }
         }
         if !out.is_empty() {
@@ -533,9 +535,15 @@ impl Source {
         self.questions[number].asked_at
     }
 
+    /// Makes the next poll of this kind skip its pause.
+    pub(crate) fn hasten(&mut self, number: usize) {
+        self.questions[number].is_hastened = true;
+    }
+
     /// Records a response, and allows the next poll after `pause_nanos`.
     pub(crate) fn answered(&mut self, number: usize, now: Nanos, pause_nanos: u64) {
-        self.questions[number] = Question { asked_at: None, ask_at: now + pause_nanos };
+        let question = &mut self.questions[number];
+        (question.asked_at, question.ask_at) = (None, now + pause_nanos);
         (self.heard_at, self.failures) = (now, 0);
     }
 }

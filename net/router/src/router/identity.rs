@@ -51,6 +51,9 @@ impl Router {
         match guard.admit(address, shown) {
             Ok(pass) => {
                 self.upstreams.open(at, pass, guard::agreed_encoding(envelope), self.now);
+                if is_memds {
+                    self.keys_signalled();
+                }
                 return true;
             }
             Err(Mismatch::Unjoined) => return false,

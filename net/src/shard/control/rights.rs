@@ -13,6 +13,7 @@ use crate::admin::AdminAnswer;
 use crate::audit::{Record, Verdict};
 use crate::machine::ConnId;
 use crate::refusal::Refusal;
+use crate::replication::peer_of;
 use crate::rights::{Limit, Policy, REVOKED, RightsCommand};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -20,8 +21,14 @@ use crate::shard::request::dispatch::Outcome;
 use crate::shard::{Caller, Mail, ShardMessage};
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
+/// The interval once every leader pushes changes. The polls then only replace a lost message.
+const POLL_NANOS_PUSHED: u64 = 750 * Nanos::PER_MILLI;
 /// The other shards poll too, because they keep serving after shard 0 has failed.
 const FALLBACK_POLL_NANOS: u64 = 5 * Nanos::PER_SECOND;
+
+fn pushes_policy(groups: &Groups) -> bool {
+    groups.cluster().is_some_and(|it| it.version() >= ClusterVersion::PUSHED_RIGHTS)
+}
 
 impl Control {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
@@ -75,16 +82,38 @@ impl Control {
         let revision = requests.policy.revision;
         if let Some(policy) = self.system.leader().map(|lead| &lead.credentials.policy) {
             if policy.revision > revision && self.system.is_chosen(groups) {
-                self.adopt_policy(groups, requests, &Arc::clone(policy));
+                let policy = Arc::clone(policy);
+                self.adopt_policy(groups, requests, &policy);
+                self.push_policy(groups, requests, &policy, now);
             }
         } else if self.settings.certified.is_some()
             && now >= self.ask_policy_at
             && let Some(leader) = self.system.auditing_leader(groups)
         {
-            let is_first = groups.context.shard == ShardId(0);
-            self.ask_policy_at = now + if is_first { POLL_NANOS } else { FALLBACK_POLL_NANOS };
+            let pause_nanos = match groups.context.shard {
+                ShardId(0) if pushes_policy(groups) => POLL_NANOS_PUSHED,
+                ShardId(0) => POLL_NANOS,
+                _ => FALLBACK_POLL_NANOS,
+            };
+            self.ask_policy_at = now + pause_nanos;
             let message = ShardMessage::AskPolicy { revision, from: groups.me() };
             self.post(groups, requests, leader, message, now);
+        }
+    }
+
+    /// Sends the policy to the first shard of every other node.
+    fn push_policy(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        policy: &Arc<Policy>,
+        now: Nanos,
+    ) {
+        let list = groups.cluster().and_then(|it| it.topology()).filter(|_| pushes_policy(groups));
+        let nodes = list.iter().flat_map(|list| list.nodes.iter().enumerate());
+        let shards = nodes.filter(|(_, node)| !node.is_gone()).map(|it| peer_of(it.0, ShardId(0)));
+        for to in Vec::from_iter(shards.filter(|it| *it != groups.me())) {
+            self.post(groups, requests, to, ShardMessage::Policy(Arc::clone(policy)), now);
         }
     }
 

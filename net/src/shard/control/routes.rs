@@ -10,6 +10,8 @@
 //! not depend on the number of partitions: the shard checks the entries that changed, and
 //! periodically a few others, so that a change without an event is found too. The state is created
 //! at the first poll, and dropped when polls stop.
+//!
+//! A change of the access keys or policies also ends the polls for tables. It makes MemDS servers fetch the change.
 
 mod journal;
 
@@ -58,6 +60,8 @@ struct Poll {
     after: u64,
     nodes: u64,
     tables: bool,
+    /// [`System::access_revision`] when it arrived.
+    access_revision: Option<[u64; 2]>,
 }
 
 /// A published list, and its entries that need a check.
@@ -214,6 +218,12 @@ impl System {
         Some(lead.ballot.0)
     }
 
+    /// The revisions of the access list and of the list of keys, on the system group's leader.
+    fn access_revision(&self) -> Option<[u64; 2]> {
+        let credentials = &self.leader()?.credentials;
+        Some([credentials.access().revision(), credentials.access_keys().revision])
+    }
+
     fn table_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
         let lead = self.leader().filter(|lead| !lead.catalog.is_closed(TableId(place)))?;
         let record =
@@ -256,6 +266,7 @@ impl Publisher {
             after: request.after.to_native(),
             nodes: request.nodes.to_native(),
             tables: request.tables,
+            access_revision: system.access_revision(),
         };
         let same = |other: &Poll| (other.caller.conn, other.tables) == (caller.conn, poll.tables);
         if routes.waiting.iter().any(same) || routes.waiting.len() >= WAITING_MAX {
@@ -319,7 +330,8 @@ impl Publisher {
         waiting
             .retain(|poll| !Self::answer_routes(system, groups, requests, &mut routes, poll, now));
         let due = waiting.iter().map(|poll| poll.caller.arrived_at + ANSWER_NANOS).min();
-        let look_at = routes.partitions.look_at;
+        // Heartbeats usually provide a turn before that.
+        let look_at = routes.partitions.look_at + LOOK_NANOS;
         fx.wake_at = earliest([fx.wake_at, due, Some(look_at)]);
         routes.waiting = waiting;
         self.routes = Some(routes);
@@ -345,7 +357,9 @@ impl Publisher {
             }
         };
         let after = list.journal.resume(poll.list, poll.after);
-        let is_news = poll.list != list.journal.list || after < list.journal.last;
+        let is_news = poll.list != list.journal.list
+            || after < list.journal.last
+            || (poll.tables && poll.access_revision != system.access_revision());
         if !list.is_whole || !(is_news || now >= caller.arrived_at + ANSWER_NANOS) {
             return false;
         }

@@ -6,10 +6,11 @@ use forebay_dynamodb::http::{Request, Response};
 use forebay_dynamodb::{Call, Options};
 
 use super::super::Router;
-use crate::access_keys::{AccessCache, Update};
+use crate::access_keys::{AccessCache, SIGNALLED_POLL_NANOS, Update, is_settled};
 use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame::Frame;
 
+/// The polling interval while a MemDS server has news, or does not signal changes.
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The polling interval until the first list of keys has arrived.
 const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
@@ -61,7 +62,12 @@ impl Router {
     pub(super) fn poll_keys(&mut self) {
         let now = self.now;
         let Some(access) = self.http.access.as_mut().filter(|it| now >= it.poll_at) else { return };
-        access.poll_at = now + if access.has_keys() { POLL_NANOS } else { POLL_NANOS_FIRST };
+        access.poll_at = match access.has_keys() {
+            false => now + POLL_NANOS_FIRST,
+            // The polls then share their packets with the checks of completeness.
+            true if self.complete_at >= now + POLL_NANOS => self.complete_at,
+            true => now.max(self.complete_at) + SIGNALLED_POLL_NANOS,
+        };
         let started_at = *access.started_at.get_or_insert(now);
         let age_nanos = access.cache.age_nanos(now).unwrap_or(now.since(started_at));
         self.context.metrics.access_keys_age_seconds.set(age_nanos / Nanos::PER_SECOND);
@@ -73,14 +79,22 @@ impl Router {
         }
     }
 
+    /// Polls at once: a MemDS server has signalled a change, or has just been connected.
+    pub(in crate::router) fn keys_signalled(&mut self) {
+        if let Some(access) = &mut self.http.access {
+            access.poll_at = self.now;
+        }
+    }
+
     /// Handles a MemDS server's response to a poll for access keys. An error response is ignored, because it only means
     /// that the server has not received the keys yet.
     pub(in crate::router) fn keys_polled(&mut self, frame: &Frame<'_>) {
-        let (Some(answer), Some(access)) = (AdminAnswer::in_frame(frame), &mut self.http.access)
-        else {
-            return;
-        };
-        let asked_at = Nanos(frame.correlation);
+        let Some(access) = &mut self.http.access else { return };
+        let (answer, asked_at) = (AdminAnswer::in_frame(frame), Nanos(frame.correlation));
+        if !answer.as_ref().is_some_and(is_settled) {
+            access.poll_at = access.poll_at.min(asked_at + POLL_NANOS);
+        }
+        let Some(answer) = answer else { return };
         let (update, is_paging) = access.cache.update(answer, asked_at, self.now);
         if is_paging {
             access.poll_at = self.now;

@@ -209,6 +209,19 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
 }
 
 #[test]
+fn access_keys_are_polled_once_a_second_only_if_both_servers_signal_changes() {
+    let mut world = World::new(5, 3, 1, None);
+    world.router.http.access = Some(Access::new(|| 0));
+    for (server, expected) in [(0, 16), (1, 4)] {
+        world.memds[server].has_access_list = true;
+        world.run_for(1000 * MILLI);
+        let polls = world.memds[0].polls;
+        world.run_for(4000 * MILLI);
+        assert_eq!(world.memds[0].polls - polls, expected);
+    }
+}
+
+#[test]
 fn a_transaction_follows_cached_routes_and_outlives_its_client() {
     let mut world = World::new(6, 3, 4, None);
     let conn = world.connect_http();

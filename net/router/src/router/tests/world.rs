@@ -26,6 +26,7 @@ use forebay_core::message::{
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus, split_evenly};
+use forebay_dynamodb::auth::AccessAnswer;
 
 use super::super::*;
 use super::reply::Reply;
@@ -84,6 +85,8 @@ pub(super) struct Memds {
     /// What it answers to polls for access keys, and how many it has got.
     pub(super) keys: Option<KeyList>,
     pub(super) polls: u64,
+    /// It responds with an empty access list instead, as a server that signals changes.
+    pub(super) has_access_list: bool,
 }
 
 /// Which Puts the shards refuse.
@@ -465,8 +468,12 @@ impl World {
                 End::Memds(server) if kind == Kind::Admin as u16 => {
                     self.memds[server].polls += 1;
                     let keys = self.memds[server].keys.clone();
-                    let answer =
-                        keys.map_or(AdminAnswer::Refused(String::new()), AdminAnswer::Keys);
+                    let answer = match self.memds[server].has_access_list {
+                        true => AdminAnswer::Access(AccessAnswer::Page(Default::default())),
+                        false => {
+                            keys.map_or(AdminAnswer::Refused(String::new()), AdminAnswer::Keys)
+                        }
+                    };
                     let answer = serde_json::to_vec(&answer).unwrap();
                     frame::append(&mut out, correlation, &AdminReply { answer: &answer });
                 }
