@@ -13,7 +13,8 @@
 //!
 //! An older connection may carry only small messages, such as heartbeats or the acknowledgements to a leader. So a shard
 //! also probes one of its links to other nodes each second, and the peer answers with a probe. If that connection ends
-//! without the answer, the shard probes all the others.
+//! without the answer, the shard probes all the others. An idle shard probes less often, because the probes would be
+//! most of its traffic, and no client waits for it.
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Hello, Probe};
@@ -31,12 +32,15 @@ const SILENT_CONNECTIONS_MIN: u8 = 2;
 const VALID_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// The interval of a shard's probes on established links, however many it has.
 const INTERVAL_NANOS: u64 = Nanos::PER_SECOND;
+/// The same while the shard is idle.
+const INTERVAL_NANOS_IDLE: u64 = 30 * Nanos::PER_SECOND;
 
 /// Where a shard stands in probing its links one after another.
 #[derive(Debug, Default)]
 pub(super) struct ProbeTurns {
     last_at: Nanos,
     next_place: usize,
+    is_idle: bool,
 }
 
 /// A link's consecutive connections on which nothing followed the probe.
@@ -77,14 +81,20 @@ impl Links {
         self.mark(conn);
     }
 
+    /// Sets whether the shard has had no requests from applications lately.
+    pub fn set_idle(&mut self, is_idle: bool) {
+        self.probes.is_idle = is_idle;
+    }
+
     /// Probes the next link, if that is due.
     pub(super) fn probe_in_turn(&mut self, now: Nanos) {
-        if now.since(self.probes.last_at) < INTERVAL_NANOS {
+        let interval_nanos = if self.probes.is_idle { INTERVAL_NANOS_IDLE } else { INTERVAL_NANOS };
+        if now.since(self.probes.last_at) < interval_nanos {
             return;
         }
         let (first, count) = (self.probes.next_place, self.links.len());
         let probed = (first..count).chain(0..first.min(count)).find(|place| self.probe(*place));
-        self.probes = ProbeTurns { last_at: now, next_place: probed.map_or(0, |place| place + 1) };
+        (self.probes.last_at, self.probes.next_place) = (now, probed.map_or(0, |place| place + 1));
     }
 
     /// Probes every link, because one probe was not answered.

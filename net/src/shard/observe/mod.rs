@@ -12,9 +12,11 @@ use forebay_core::paxos::{MemberRole, RoleName};
 use forebay_core::plural::counted;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::block::BLOCK_BYTES;
 use forebay_storage::store::{GroupOrdinal, StoreFailure, StoreStats};
 
+use crate::client::availability::{CANARY_TABLE, HISTORY_TABLE};
 use crate::link::Links;
 use crate::metrics::PartitionStatus;
 use crate::metrics::{LeaveNote, MetricNames, RiskNote, ShardMetrics, ShardPhase};
@@ -26,6 +28,9 @@ use outages::{Unserved, is_leaderless};
 
 /// How often the expensive gauges are updated.
 const PUBLISH_NANOS: u64 = Nanos::PER_SECOND / 4;
+/// A shard is idle after so long without a request from an application. Requests that a network fault keeps away must
+/// not make it idle before its links have been probed.
+const IDLE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 /// A walk over all groups takes about 2 µs for each, and is followed by this pause for each: 1% of the core.
 const WALK_PAUSE_NANOS: u64 = 250 * Nanos::PER_MICRO;
 const WALK_PAUSE_NANOS_MAX: u64 = 5 * Nanos::PER_SECOND;
@@ -99,6 +104,11 @@ pub(super) fn reply_index(code: ErrorCode) -> usize {
     1 + at.expect("every code is listed")
 }
 
+/// False for the tables that canaries keep busy, and for the index and the stream that are named after one of them.
+fn is_for_applications(table: &str) -> bool {
+    !table.contains(CANARY_TABLE) && ![HISTORY_TABLE, HOME_TABLE].contains(&table)
+}
+
 /// Remembers what the shard has already logged and published.
 #[derive(Debug, Default)]
 pub(super) struct Observer {
@@ -115,6 +125,8 @@ pub(super) struct Observer {
     pub(super) publish_at: Nanos,
     /// The same for those that need a walk over all groups.
     walk_at: Nanos,
+    /// The shard is idle from then on, unless an application sends a request.
+    idle_at: Nanos,
     /// The last publication left those out, so that another must follow even if the shard is idle.
     pub(super) owes_walk: bool,
 }
@@ -152,6 +164,10 @@ impl Shard {
         self.observer.owes_walk = !walks;
         if walks {
             self.observer.walk_at = self.groups.now + self.groups.walk_pause_nanos();
+            let requested = self.items.metering.admission.requested().map(GroupOrdinal);
+            if requested.filter_map(|it| self.groups.tables.name_of(it)).any(is_for_applications) {
+                self.observer.idle_at = self.groups.now + IDLE_NANOS;
+            }
         }
         metrics.connections_open.set(self.requests.connections.open_count() as u64);
         let cluster =
@@ -167,6 +183,7 @@ impl Shard {
             self.observer.conditions.observe(metrics, replication, self.groups.now);
             self.observer.lease_warning.observe(metrics, replication);
             observe_links(metrics, &replication.mesh.links);
+            replication.mesh.links.set_idle(self.groups.now >= self.observer.idle_at);
             if replication.me().peer.is_first_shard() {
                 metrics.publish_nodes_down(replication.nodes_down(self.groups.now));
             }
