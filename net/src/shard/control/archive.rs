@@ -53,6 +53,9 @@ impl System {
         let lead = once_chosen!(self.serve(groups, requests));
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         let (mut archived, mut holds) = Default::default();
+        // Every node sends these all the time, and reads neither the other nodes' reports nor the claims.
+        let is_poll =
+            matches!(command, ArchiveCommand::Report(_) | ArchiveCommand::Definitions { .. });
         match command {
             ArchiveCommand::Describe => {
                 lead.credentials.settle_encryption(&mut lead.context, &lead.archiving, now)
@@ -133,12 +136,18 @@ impl System {
         let answer = match (self.serve(groups, requests)?, begun) {
             ((_, Some(behind)), _) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
             (_, Err(reason)) => return Ok(requests.answer_or_reject(caller, Err(reason.into()))),
-            ((lead, _), Ok(())) => AdminAnswer::Archive(Box::new(ArchiveState {
-                definitions,
-                archived,
-                holds,
-                ..lead.archive_state(now)
-            })),
+            ((lead, _), Ok(())) => {
+                let mut state = lead.archive_state(now);
+                if is_poll {
+                    (state.reports, state.claims) = (Vec::new(), None);
+                }
+                AdminAnswer::Archive(Box::new(ArchiveState {
+                    definitions,
+                    archived,
+                    holds,
+                    ..state
+                }))
+            }
         };
         if let Some(successor) = successor {
             // If that node has no member, or one that lags, a later report tries again.

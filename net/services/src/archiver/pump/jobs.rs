@@ -103,7 +103,9 @@ impl Pump {
 
     async fn compare_catalog(&self) -> Result<(), Failure> {
         let known = self.state.borrow().generation;
-        let described = self.cluster.ask(ArchiveCommand::Describe).await;
+        // An empty page of definitions has the generation too, without the reports of all nodes.
+        let empty_page = |known| ArchiveCommand::Definitions { known, after: u64::MAX };
+        let described = self.cluster.ask(known.map_or(ArchiveCommand::Describe, empty_page)).await;
         let described = described.map_err(|_| Failure::Stale)?;
         self.state.borrow_mut().writes_outlines = described.shares_tasks;
         let current = described.generation;

@@ -426,7 +426,9 @@ impl Model {
         let mut state =
             ArchiveState { shares_tasks: self.shares_tasks.get(), ..ArchiveState::default() };
         match command {
-            ArchiveCommand::Describe | ArchiveCommand::Flushed { .. } => {}
+            ArchiveCommand::Describe
+            | ArchiveCommand::Definitions { after: u64::MAX, .. }
+            | ArchiveCommand::Flushed { .. } => {}
             ArchiveCommand::Board(call) if state.shares_tasks => {
                 state.board = self
                     .board
