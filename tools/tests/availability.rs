@@ -93,7 +93,8 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
             if place == 0 && count(0) != seen.0 {
                 seen = (count(0), count(1));
             }
-            place > 0 || count(1) >= seen.1 + 9
+            // Four requests are two probes, between which the other router has its turn.
+            place > 0 || count(1) >= seen.1 + 4
         });
         nodes.restart(place);
         nodes.wait_until_whole(3);

@@ -8,8 +8,8 @@ use super::HISTORY_TABLE;
 use super::report::{Journal, Report};
 use crate::transport::lock;
 use crate::{
-    BatchWrite, Client, ClientError, Comparison, ConditionExpression, ErrorCode, KeyAttribute,
-    KeySchema, KeyType, Operand, SortKey, Table, from_item, to_item,
+    BatchWrite, Client, ClientError, Comparison, ConditionExpression, ErrorCode, Item,
+    KeyAttribute, KeySchema, KeyType, Operand, SortKey, Table, from_item, to_item,
 };
 
 /// How long reports are kept: an error budget's 30 days, and a margin.
@@ -77,6 +77,21 @@ impl History {
             Err(error) if error.code() == Some(ErrorCode::UnknownTable) => Ok(()),
             read => read,
         }
+    }
+
+    /// The key and the revision of each item that [`History::read`] would read. They are far smaller than the reports,
+    /// and stay the same as long as the reports do.
+    ///
+    /// # Errors
+    /// The table is missing, or cannot be read.
+    pub async fn revisions(&self, start: u64) -> Result<Vec<Item>, ClientError> {
+        let (table, mut revisions) = (self.client.table(HISTORY_TABLE).await?, Vec::new());
+        let query = table.query(REPORT).sort_key(SortKey::greater_or_equal(prefix(start)));
+        let mut items = query.projection([AT, "revision"]).items();
+        while let Some(item) = items.next().await? {
+            revisions.push(item);
+        }
+        Ok(revisions)
     }
 }
 

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use forebay_core::identity::{Affiliation, Mismatch};
 use forebay_core::message::{Envelope, ErrorCause};
-use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
+use forebay_net::admin::{
+    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState, NodeDescription,
+};
 use forebay_net::client::guard::{self, SharedGuard};
 use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
 use forebay_net::http_client::{Stream, connect, read_some};
 use forebay_services::{Reply, Request};
 
-use super::{PLAIN_TEXT, Rejection, answer_in, certificates, decode, unexpected};
+use super::{PLAIN_TEXT, Rejection, answer_in, certificates, decode, description_in, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::identity;
 
@@ -186,9 +188,79 @@ impl Connection {
     }
 }
 
+/// Keeps a connection from one poll to the next, because a TLS handshake costs far more than a poll.
+#[derive(Default)]
+pub(crate) struct KeptConnection(Option<Connection>);
+
+impl std::fmt::Debug for KeptConnection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("KeptConnection").field(&self.0.as_ref().map(|it| it.address)).finish()
+    }
+}
+
+impl KeptConnection {
+    /// Sends a command that changes nothing. If the kept connection fails at once, it is sent again on a new one.
+    pub(crate) fn ask(
+        &mut self,
+        address: SocketAddr,
+        command: &AdminCommand,
+    ) -> Result<AdminAnswer, Rejection> {
+        if let Some(kept) = self.0.take().filter(|it| it.address == address) {
+            match self.ask_and_keep(kept, command) {
+                Err(rejection) if rejection.failure.cause != ErrorCause::Stalled => {}
+                answer => return answer,
+            }
+        }
+        self.ask_and_keep(Connection::open(address)?, command)
+    }
+
+    fn ask_and_keep(
+        &mut self,
+        mut connection: Connection,
+        command: &AdminCommand,
+    ) -> Result<AdminAnswer, Rejection> {
+        let answer = connection.ask(command)?;
+        // The guard must see which cluster such a node joins.
+        self.0 = Some(connection).filter(|it| it.shown != Some(Affiliation::Unjoined));
+        Ok(answer)
+    }
+
+    /// Fetches a node's description of itself.
+    pub(crate) fn describe(&mut self, address: SocketAddr) -> Result<NodeDescription, Failure> {
+        let answer = self.ask(address, &AdminCommand::Describe).map_err(|it| it.failure)?;
+        description_in(address, answer)
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+    use std::net::TcpListener;
+
+    use forebay_core::message::AdminReply;
+    use forebay_net::frame;
+
     use super::*;
+
+    #[test]
+    fn polls_share_a_connection_and_survive_its_end() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        // Each of two connections gets responses to its identity check and to three polls.
+        let server = std::thread::spawn(move || {
+            for mut stream in listener.incoming().take(2).map(Result::unwrap) {
+                for correlation in [SIGN_OF_LIFE, 1, 1, 1] {
+                    assert!(stream.read(&mut [0; 4096]).unwrap() > 0, "the client has closed it");
+                    let (mut out, answer) = (SendBuf::new(), AdminAnswer::Accepted.to_json());
+                    frame::append(&mut out, correlation, &AdminReply { answer: &answer });
+                    stream.write_all(&out).unwrap();
+                }
+            }
+        });
+        let mut kept = KeptConnection::default();
+        (0..6).for_each(|_| _ = kept.ask(address, &AdminCommand::Load).unwrap());
+        server.join().unwrap();
+    }
 
     #[test]
     fn the_advice_after_a_tls_error_is_about_certificates() {

@@ -30,6 +30,7 @@ use crate::address;
 use crate::exit::{Exit, Failure};
 
 pub use connection::Connection;
+pub(crate) use connection::KeptConnection;
 pub use leader::Cluster;
 pub use leader::system_leader;
 

@@ -6,10 +6,29 @@ use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
 
-use super::{ask_all, unexpected};
+use super::{KeptConnection, ask_all, unexpected};
 use crate::exit::{Exit, Failure};
 
 pub(crate) use forebay_services::canary::{Survey, SurveyedNode};
+
+/// Like [`take_survey`], but asks only the first node as long as that one hears from all others, because then none is
+/// down. `addresses` must not be empty.
+pub(crate) fn poll_survey(
+    first: &mut KeptConnection,
+    addresses: &[SocketAddr],
+) -> Result<Survey, Failure> {
+    let described = match first.describe(addresses[0]) {
+        Ok(node) => [(addresses[0], node)],
+        Err(failure) if addresses.len() == 1 => return Err(failure),
+        Err(_) => return take_survey(&addresses[1..]),
+    };
+    let [(at, node)] = &described;
+    let survey = survey_of(*at, node, &described).filter(|survey| {
+        let has_view = node.topology.is_some() && !node.seen.is_empty();
+        (has_view || !node.clustered) && survey.nodes.iter().all(|it| !it.is_down)
+    });
+    survey.map_or_else(|| take_survey(addresses), Ok)
+}
 
 /// Asks these nodes at once. The first one that responds provides the list.
 pub fn take_survey(addresses: &[SocketAddr]) -> Result<Survey, Failure> {

@@ -10,7 +10,7 @@ use forebay_net::node::Node;
 use forebay_net::replication::Topology;
 
 use crate::address;
-use crate::admin_client::{ask_all, describe, join};
+use crate::admin_client::{KeptConnection, ask_all, describe, join};
 use crate::exit::{Exit, Failure};
 use crate::node::background;
 
@@ -53,10 +53,11 @@ pub(super) fn start(
     network.wait = STEP_WAIT;
     let (mut clear_at, mut logged, mut name_due_at) = (Instant::now(), None, Instant::now());
     background::spawn("locator", drop, move || {
+        let mut connection = KeptConnection::default();
         loop {
             let (mut outcome, mut has_leader) = (Outcome::default(), false);
             // A shard does not respond during its recovery.
-            if let Ok(own) = describe(network.shards[0]) {
+            if let Ok(own) = connection.describe(network.shards[0]) {
                 outcome = locator.step(&own, &mut network);
                 has_leader = own.live_system_leader().is_some();
                 if outcome == Outcome::default()

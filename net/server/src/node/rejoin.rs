@@ -27,7 +27,7 @@ use forebay_net::replication::{Topology, TopologyNode};
 
 use super::compat::OwnAddress;
 use crate::address;
-use crate::admin_client::{ask, describe, join, node_of, try_ask};
+use crate::admin_client::{KeptConnection, ask, describe, join, node_of, try_ask};
 use crate::exit::Failure;
 use crate::node::background;
 
@@ -50,9 +50,10 @@ impl Rejoin {
         background::spawn("rejoin", drop, move || {
             let address = OwnAddress { is_named, has_warned: false };
             let mut own_entry = OwnEntry { own, address, refused: None, az: None };
+            let mut connection = KeptConnection::default();
             while !seen.load(Ordering::Relaxed) {
                 // The next round retries after any failure.
-                if let Ok(known) = describe(own) {
+                if let Ok(known) = connection.describe(own) {
                     let _ = check(own, &known, &seen);
                     own_entry.check(&known);
                 }

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!   slices of 10 s    ok  BAD  ok  BAD  BAD  BAD  BAD  ok  ok
-//!                                                     ▲       ▲
-//!                                                  raised   cleared
+//!                                                 ▲           ▲
+//!                                              raised       cleared
 //! ```
 //!
 //! A slice is bad if its share of failures reaches the subject's threshold. Slices without requests are skipped.
-//! Elections and restarts are over before four slices have passed, however many requests they fail.
+//! Elections and restarts are over before a fourth slice begins, however many requests they fail. The fourth slice
+//! counts before it is complete, which makes up for the time until a failing path has its first probe.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,7 +23,7 @@ const MEMORY_SLICES: u64 = 9;
 const ERROR_BYTES_MAX: usize = 200;
 
 /// A report that has not changed for this long is from a canary that has stopped, and its alarms have lapsed.
-const FRESH_SECONDS: u64 = 60;
+pub(super) const FRESH_SECONDS: u64 = 60;
 
 /// The first bucket whose reports can have firing alarms.
 pub fn first_fresh_bucket(now: u64) -> u64 {
@@ -139,7 +140,7 @@ impl Alarms {
         }
     }
 
-    /// Judges the slices that are complete.
+    /// Raises and clears alarms.
     pub(crate) fn evaluate(&mut self, now: u64) -> Vec<Change> {
         let (current, mut changes) = (now / SLICE_SECONDS, Vec::new());
         let remembered = current.saturating_sub(MEMORY_SLICES)..=current;
@@ -168,13 +169,13 @@ impl Alarms {
 }
 
 impl Window {
-    /// The complete slices, newest first, each with whether it is bad.
+    /// The slices, newest first, each with whether it is bad. The current one is left out unless it is bad so far.
     fn judged(&self, subject: &Subject, current: u64) -> impl Iterator<Item = (&Slice, bool)> {
-        let complete = self.slices.iter().rev().filter(move |slice| slice.number < current);
-        complete.map(|slice| {
+        let judged = self.slices.iter().rev().map(|slice| {
             let Slice { counts, .. } = slice;
             (slice, counts.failed().saturating_mul(subject.one_in()) >= counts.eligible())
-        })
+        });
+        judged.filter(move |(slice, is_bad)| *is_bad || slice.number < current)
     }
 
     fn fails_lately(&self, subject: &Subject, current: u64) -> bool {
@@ -238,6 +239,8 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
+    use super::super::TIMEOUT;
+    use super::super::schedule::CYCLE_SECONDS;
     use super::*;
 
     const ROUTERS: [&str; 3] =
@@ -297,6 +300,19 @@ mod tests {
             assert_eq!((last.since, last.until), (cut, 399));
             let expected = "100 % of first tries from zone 2 to router 10.0.0.1:4500 fail: no response in time";
             assert_eq!(last.message, expected);
+        }
+    }
+
+    #[test]
+    fn the_wait_for_a_paths_first_probe_leaves_the_alarm_within_45_seconds() {
+        // The first probe after the cut comes at the end of a cycle, and then times out.
+        let delay = CYCLE_SECONDS as u64 + TIMEOUT.as_secs();
+        for cut in 100..110 {
+            let fails = |second, router, _| (router == 0 && second >= cut + delay, false);
+            let [(raised, Change::Raised(_))] = &run(200, |_, _| false, fails)[..] else {
+                panic!("one alarm is raised");
+            };
+            assert!(raised - cut <= 45, "{cut} {raised}");
         }
     }
 

@@ -3,16 +3,17 @@
 
 use std::net::SocketAddr;
 
-use forebay_client::availability::{Outcome, lock};
+use forebay_client::availability::{Outcome, lock, unix_seconds};
 use forebay_client::guard::SharedGuard;
 use forebay_client::{Client, ClientConfig};
 use futures_util::future::join_all;
 
 use super::alarms::Clue;
 use super::probe::{client_config, record};
+use super::schedule::CYCLE_SECONDS;
 use super::{Fault, PROBE_INTERVAL, Shared, Step};
 
-/// Each endpoint gets a new connection once in so many rounds, and in every round while that fails.
+/// Each endpoint gets a new connection from each zone once in so many rounds, and in every round while that fails.
 const ROUNDS: usize = 30;
 
 /// Never returns. A failure counts as a failed read. A success counts as nothing, because it has read no item.
@@ -28,8 +29,13 @@ pub(super) async fn run(shared: &Shared) {
         let routers = plan.endpoints.iter().filter(|(_, is_down)| !is_down);
         let routers = routers.filter_map(|(it, _)| Some((it.name.clone(), it.working_router()?)));
         let all = Vec::from_iter(nodes.chain(routers));
+        let period = unix_seconds() as usize / ROUNDS;
+        // While any connection fails, the canary finds out by itself whether all do.
+        let is_own =
+            |(at, _): &(usize, _)| plan.share.in_zone.owns(*at, period) || !failing.is_empty();
+        let own = Vec::from_iter(all.iter().enumerate().filter(is_own).map(|(_, it)| it.clone()));
         let config = client_config(shared.environment.client_tls());
-        failing = connect_due(&all, round, &failing, (&config, &plan.guard)).await;
+        failing = connect_due(&own, round, &failing, (&config, &plan.guard)).await;
         // An application would connect to another endpoint.
         let last = if failing.len() < all.len() { Outcome::Retried } else { Outcome::Unreachable };
         for (name, fault) in &failing {
@@ -37,7 +43,9 @@ pub(super) async fn run(shared: &Shared) {
                 leader_zone: None,
                 error: format!("a new connection fails: {}", fault.message),
             };
-            record(shared, Some(name.clone()), Step::StrongRead, Outcome::Unreachable, last, &clue);
+            let (tries, is_sample) =
+                ([Outcome::Unreachable, last], round.is_multiple_of(CYCLE_SECONDS));
+            record(shared, Some(name.clone()), Step::StrongRead, tries, &clue, is_sample);
         }
     }
 }

@@ -8,13 +8,17 @@ use forebay_client::guard::SharedGuard;
 use forebay_client::{Client, ClientConfig, ClientError, ErrorCode, KeySchema, KeyType, Table};
 use forebay_core::table::{RANGES_MAX, TableStatus};
 use forebay_dynamodb::auth::Secret;
+use futures_util::future::join_all;
 
 use super::probe::{self, Endpoint, Key};
-use super::{Problem, Shared, Survey, Target, Via, leaders};
+use super::schedule::Share;
+use super::{Problem, Shared, Survey, SurveyedNode, Target, Via, leaders};
 
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two rounds of [`leaders::spread`]: shorter than the rebalancer's minute.
 const SPREAD_INTERVAL: Duration = Duration::from_secs(15);
+/// While the nodes stay the same and nothing fails, only one in so many discoveries checks the table and the access key.
+const CALM_ROUNDS: u32 = 3;
 
 /// What to probe until the next discovery.
 #[derive(Debug)]
@@ -25,6 +29,7 @@ pub(super) struct Plan {
     pub(super) table: Option<(Table, Arc<[Key]>)>,
     /// Routers and DynamoDB endpoints, each with whether its node is down.
     pub(super) endpoints: Vec<(Arc<Endpoint>, bool)>,
+    pub(super) share: Share,
     pub(super) access_key: Option<(String, Secret)>,
     /// The names of the canary's own node and router, as endpoints.
     pub(super) host_names: [Option<String>; 2],
@@ -41,6 +46,8 @@ pub(super) struct Discovery {
     /// The table's id and number of partitions when its keys were chosen.
     layout: (u64, usize),
     spread_at: Instant,
+    /// The discoveries since the last change or failure.
+    calm_rounds: u32,
     endpoints: Vec<Arc<Endpoint>>,
 }
 
@@ -51,15 +58,30 @@ fn of_client(error: ClientError) -> Problem {
 impl Discovery {
     pub(super) fn new() -> Discovery {
         let (survey, client, seeds, table, layout, endpoints) = Default::default();
-        Discovery { survey, client, seeds, table, layout, spread_at: Instant::now(), endpoints }
+        Discovery {
+            survey,
+            client,
+            seeds,
+            table,
+            layout,
+            spread_at: Instant::now(),
+            calm_rounds: 0,
+            endpoints,
+        }
     }
 
     /// Updates the plan, and returns whether there is one. What cannot be found out stays as it was.
     pub(super) async fn refresh(&mut self, shared: &Shared) -> bool {
+        let nodes = self.survey.as_ref().map(|it| it.nodes.clone());
         let mut problem = self.survey(shared).await.err();
         // At once: the steps below take long during an outage.
         self.publish(shared);
-        if problem.is_none() {
+        let is_calm = self.table.is_some()
+            && self.survey.as_ref().map(|it| &it.nodes) == nodes.as_ref()
+            && !lock(&shared.state).is_troubled();
+        self.calm_rounds = if is_calm { self.calm_rounds + 1 } else { 0 };
+        let is_due = self.calm_rounds < CALM_ROUNDS || self.calm_rounds.is_multiple_of(CALM_ROUNDS);
+        if problem.is_none() && is_due {
             problem = self.prepare(shared).await.err();
             self.publish(shared);
         }
@@ -67,6 +89,7 @@ impl Discovery {
         if let (Some((message, _)), None) = (&problem, &state.problem) {
             tracing::info!("the canary's discovery is incomplete: {message}");
         }
+        self.calm_rounds *= u32::from(problem.is_none());
         state.problem = problem;
         state.plan.is_some()
     }
@@ -142,10 +165,19 @@ impl Discovery {
             let keys = Key::for_each_partition(&description);
             (self.table, self.layout) = (Some((client.table(CANARY_TABLE).await?, keys)), layout);
         }
-        let keys = self.table.iter().flat_map(|(_, keys)| keys.iter());
-        let partitions: Option<Vec<_>> = keys.map(|key| key.partition(&description)).collect();
-        if let Some(partitions) = partitions.filter(|_| Instant::now() >= self.spread_at) {
-            self.spread_at = Instant::now() + SPREAD_INTERVAL;
+        let Some((table, keys)) = self.table.as_ref().filter(|_| Instant::now() >= self.spread_at)
+        else {
+            return Ok(());
+        };
+        let partitions =
+            || keys.iter().map(|key| key.partition(&description)).collect::<Option<Vec<_>>>();
+        if partitions().is_some_and(|it| leaders::without_partition(survey, &it).next().is_none()) {
+            return Ok(());
+        }
+        self.spread_at = Instant::now() + SPREAD_INTERVAL;
+        // This canary may not have probed some partitions for a long time.
+        join_all(keys.iter().map(|key| key.find_leader(table))).await;
+        if let Some(partitions) = partitions() {
             let survey = survey.clone();
             shared.blocking(move |it| leaders::spread(it, &survey, partitions)).await;
         }
@@ -177,7 +209,18 @@ impl Discovery {
         self.endpoints = endpoints.iter().map(|(endpoint, _)| endpoint.clone()).collect();
         let own = &survey.nodes[survey.first];
         let own_router = environment.own_router(own);
+        let is_hosted = environment.host_counts().is_some();
+        let mut state = lock(&shared.state);
+        let shares = |node: &&SurveyedNode| {
+            let probes = !node.is_down && state.probing_nodes.contains(&node.name());
+            *node == own || (is_hosted && probes)
+        };
+        let canaries = Vec::from_iter(survey.nodes.iter().filter(shares));
+        let rank = canaries.iter().take_while(|node| **node != own).count();
+        let mut zones = Vec::from_iter(canaries.iter().map(|node| node.zone));
+        zones[rank] = config.zone;
         let plan = Plan {
+            share: Share::new(&zones, rank),
             survey: survey.clone(),
             guard: environment.guard(),
             table: self.table.clone(),
@@ -185,7 +228,6 @@ impl Discovery {
             access_key: environment.access_key(),
             host_names: [Some(own.name()), own_router.map(probe::router_name)],
         };
-        let mut state = lock(&shared.state);
         // Removed nodes and their routers leave the metrics.
         let current = Vec::from_iter(
             survey

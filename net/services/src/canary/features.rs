@@ -24,7 +24,7 @@ use super::probe::{COUNTER, Fault, KEY, Step, record};
 
 /// The probes count as endpoints with these names.
 pub(super) const NAMES: [&str; 3] = ["transactions", "indexes", "streams"];
-/// One probe for each slice of the alarms.
+/// One probe for each slice of the alarms. The canaries take turns while nothing fails.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// For each try. Deliveries pause for a few seconds after a failover.
 const TRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,10 +39,14 @@ const SETUP_SECONDS: u64 = 60;
 pub(super) async fn run(shared: &Shared) {
     let [transactions, indexes, streams] = NAMES;
     let (mut ticks, mut skipped) = (interval(INTERVAL), 0);
+    let mut has_probed = false;
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let plan = lock(&shared.state).plan.clone().filter(|it| it.survey.hides_features_table);
+        let period = (unix_seconds() / INTERVAL.as_secs()) as usize;
+        let is_due = !has_probed || skipped > 0 || lock(&shared.state).is_troubled();
+        let plan = plan.filter(|it| is_due || it.share.in_cluster.owns(0, period));
         let Some((plain, _)) = plan.and_then(|it| it.table.clone()) else { continue };
         let prepared = Box::pin(prepare(&plain.client().with_request_timeout(TRY_TIMEOUT))).await;
         let Ok(Some(table)) = prepared else {
@@ -53,11 +57,18 @@ pub(super) async fn run(shared: &Shared) {
                     prepared.err().map_or("it is not active".to_owned(), |it| it.to_string());
                 let error = format!("cannot open table {CANARY_FEATURES_TABLE}: {cause}");
                 let (failed, clue) = (Outcome::ServerError, Clue { leader_zone: None, error });
-                record(shared, Some(transactions.to_owned()), Step::Write, failed, failed, &clue);
+                record(
+                    shared,
+                    Some(transactions.to_owned()),
+                    Step::Write,
+                    [failed; 2],
+                    &clue,
+                    true,
+                );
             }
             continue;
         };
-        skipped = 0;
+        (skipped, has_probed) = (0, true);
         let zone = shared.config.zone.map_or_else(String::new, |it| it.to_string());
         let [a, b, c] = ["transaction", "index", "stream"].map(|it| format!("{it} {zone}"));
         tokio::join!(
@@ -123,7 +134,14 @@ where
         let retry = timeout(TRY_TIMEOUT, attempt()).await.unwrap_or_else(late);
         last = retry.map_or_else(|fault| fault.outcome, |()| Outcome::Retried);
     }
-    record(shared, Some(name.to_owned()), step, first, last, &Clue { leader_zone: None, error });
+    record(
+        shared,
+        Some(name.to_owned()),
+        step,
+        [first, last],
+        &Clue { leader_zone: None, error },
+        true,
+    );
 }
 
 fn fault(outcome: Outcome, message: String) -> Fault {

@@ -14,9 +14,22 @@ use super::{Environment, Survey};
 #[derive(Clone, Debug)]
 pub(super) struct Partition {
     pub(super) group: u64,
-    /// The shard that took the last write.
+    /// The shard that led it when the canary last used it.
     pub(super) leader: SocketAddr,
     pub(super) members: Vec<Peer>,
+}
+
+fn running_shards(survey: &Survey) -> impl Iterator<Item = (SocketAddr, Peer)> {
+    let up = survey.nodes.iter().filter(|node| !node.is_down);
+    up.flat_map(|node| node.shards.iter().copied().zip(node.peers.iter().copied()))
+}
+
+/// The running shards that lead none of the partitions.
+pub(super) fn without_partition(
+    survey: &Survey,
+    partitions: &[Partition],
+) -> impl Iterator<Item = (SocketAddr, Peer)> {
+    running_shards(survey).filter(|(at, _)| !partitions.iter().any(|it| it.leader == *at))
 }
 
 /// Asks for the transfers. A refusal is harmless: the next call sees what is still missing.
@@ -25,14 +38,8 @@ pub(super) fn spread(
     survey: &Survey,
     mut partitions: Vec<Partition>,
 ) {
-    let up = survey.nodes.iter().filter(|node| !node.is_down);
-    let shards = up.flat_map(|node| node.shards.iter().copied().zip(node.peers.iter().copied()));
-    let shards: Vec<(SocketAddr, Peer)> = shards.collect();
-    let (addresses, peers): (Vec<_>, Vec<_>) = shards
-        .iter()
-        .copied()
-        .filter(|(at, _)| !partitions.iter().any(|it| it.leader == *at))
-        .unzip();
+    let shards = Vec::from_iter(running_shards(survey));
+    let (addresses, peers): (Vec<_>, Vec<_>) = without_partition(survey, &partitions).unzip();
     let (leading, before) = (environment.are_leading(&addresses), partitions.clone());
     for (shard, is_leading) in addresses.into_iter().zip(peers).zip(leading) {
         // A shard that leads nothing serves no writes, and may be draining or about to stop.

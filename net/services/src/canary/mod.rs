@@ -5,7 +5,7 @@
 //!   every 1 s   probes, and the node's own counts ──► journal, alarms
 //!   every 10 s  a transaction, an index, a stream ──► journal, alarms
 //!   every 30 s  a new connection to each endpoint ──► journal, alarms
-//!   every 5 s   journal ──► history, or the spool        history ──► tables' alarms, other canaries' alarms
+//!   every 5 s   news in the journal ──► history, or the spool    history ──► tables' alarms, other canaries' alarms
 //! ```
 //!
 //! The loops do not wait for each other, so probes keep their rate during an outage. Unlike the other services,
@@ -16,6 +16,7 @@
 //! | `environment`, `survey` | what its process provides |
 //! | `discovery`, `leaders` | finds what to probe; keeps a partition of its table led by each shard |
 //! | `probe`, `features`, `connections` | the requests, and the checks of their results |
+//! | `schedule` | which paths are probed in which second |
 //! | `alarms` | raises an alarm when failures last |
 //! | `reports`, `state` | what it stores; what it knows at the moment |
 
@@ -27,6 +28,7 @@ mod features;
 mod leaders;
 mod probe;
 mod reports;
+mod schedule;
 mod state;
 mod survey;
 
@@ -128,9 +130,11 @@ async fn run(shared: &Arc<Shared>, stopped: impl Future) {
     let probe = async {
         let mut ticks = interval(PROBE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        for round in 0.. {
+        let mut second = 0;
+        loop {
             ticks.tick().await;
-            probe::start_round(shared, round);
+            second = schedule::next_second(second, unix_seconds());
+            probe::start_round(shared, second as usize);
             shared.collect_host_counts(unix_seconds());
             shared.evaluate_alarms(unix_seconds());
         }
@@ -138,8 +142,10 @@ async fn run(shared: &Arc<Shared>, stopped: impl Future) {
     let report = async {
         loop {
             sleep(REPORT_INTERVAL).await;
-            let is_stored = reports.store(shared).await;
-            reports.spool(shared, is_stored).await;
+            if reports.is_due(shared) {
+                let is_stored = reports.store(shared).await;
+                reports.spool(shared, is_stored).await;
+            }
             reports.read(shared).await;
         }
     };

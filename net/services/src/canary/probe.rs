@@ -9,12 +9,16 @@
 //! The counter only grows, so the checks hold although all canaries share the keys and probes overlap. The retry goes
 //! to another endpoint of the same kind, as with a client that has several addresses. A request that goes directly to
 //! the nodes counts for the node that failed it, or else served it.
+//!
+//! The [schedule](super::schedule)'s probes are the *samples*, from which availability is computed. After a failure,
+//! the canary also probes every endpoint in every second. Those probes count only for the alarms, because they would
+//! give an outage more weight than the time without one.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_client::availability::{
     CANARY_TABLE, Operation, Outcome, RequestCounts, Scope, View, lock, traced, unix_seconds,
@@ -29,6 +33,7 @@ use forebay_core::key::partition_hash;
 use super::alarms::{Clue, Subject};
 use super::discovery::Plan;
 use super::leaders::Partition;
+use super::schedule::CYCLE_SECONDS;
 use super::{Api, Shared};
 
 /// The key attribute of the canary's items.
@@ -112,7 +117,7 @@ pub(super) struct Key {
     home: (TableId, GroupId),
     /// The highest count that was acknowledged.
     floor: AtomicI64,
-    /// The shard that took its last write.
+    /// The shard that led its partition at the last direct probe, or at [`Key::find_leader`].
     leader: Mutex<Option<SocketAddr>>,
 }
 
@@ -143,7 +148,13 @@ impl Key {
         self.home == Key::home_in(table, &self.id)
     }
 
-    /// None until a write has shown its leader.
+    /// Finds the leader of the key's partition with a strongly consistent read.
+    pub(super) async fn find_leader(&self, table: &Table) {
+        let (result, trace) = traced(native_request(table, Step::StrongRead, &self.id)).await;
+        *lock(&self.leader) = trace.shard.filter(|_| result.is_ok() && trace.setback.is_none());
+    }
+
+    /// None while its leader is unknown.
     pub(super) fn partition(&self, table: &TableDescription) -> Option<Partition> {
         let partition = table.partition_of(partition_hash(&table.hash_seed, self.id.as_bytes()));
         let (group, members) = (partition.group.0, partition.peers().collect());
@@ -158,6 +169,8 @@ pub(super) struct Endpoint {
     protocol: Protocol,
     /// Its address was derived from a node's, and has only refused connections so far: the node may not have the role.
     is_guess: AtomicBool,
+    /// It is in the canary's own node or configuration, so other canaries may not know it.
+    is_own: bool,
     /// Its last first try failed.
     is_failing: AtomicBool,
 }
@@ -183,7 +196,13 @@ impl Endpoint {
     }
 
     fn new(name: String, protocol: Protocol, is_guess: bool) -> Endpoint {
-        Endpoint { name, protocol, is_guess: is_guess.into(), is_failing: false.into() }
+        Endpoint {
+            name,
+            protocol,
+            is_own: !is_guess,
+            is_guess: is_guess.into(),
+            is_failing: false.into(),
+        }
     }
 
     /// Its address, if it is a router whose probes succeed.
@@ -231,8 +250,8 @@ async fn native_request(table: &Table, step: Step, id: &str) -> Result<Option<It
     })
 }
 
-/// Starts a probe through each endpoint whose node is not down, and one direct probe for each node.
-pub(super) fn start_round(shared: &Arc<Shared>, round: usize) {
+/// Starts the probes of this second. It skips the endpoints whose nodes are down.
+pub(super) fn start_round(shared: &Arc<Shared>, second: usize) {
     let mut state = lock(&shared.state);
     let Some(plan) = state.plan.clone() else {
         // A canary that starts during an outage sees that outage too.
@@ -242,12 +261,13 @@ pub(super) fn start_round(shared: &Arc<Shared>, round: usize) {
             let clue = Clue { leader_zone: None, error };
             Step::ALL
                 .into_iter()
-                .for_each(|step| record(shared, None, step, outcome, outcome, &clue));
+                .for_each(|step| record(shared, None, step, [outcome; 2], &clue, true));
         }
         return;
     };
     let Some((table, keys)) = &plan.table else { return };
-    let start = |endpoint: Option<Arc<Endpoint>>, turn: usize| {
+    // `sample`: whether it writes, if the probe is a sample.
+    let start = |endpoint: Option<Arc<Endpoint>>, turn: usize, sample: Option<bool>| {
         let (shared, plan, table, keys) =
             (shared.clone(), plan.clone(), table.clone(), keys.clone());
         tokio::spawn(async move {
@@ -256,14 +276,26 @@ pub(super) fn start_round(shared: &Arc<Shared>, round: usize) {
                 plan: &plan,
                 table: &table,
                 key: &keys[turn % keys.len()],
+                is_sample: sample.is_some(),
             };
-            for step in Step::ALL {
+            for step in
+                Step::ALL.into_iter().filter(|it| *it != Step::Write || sample != Some(false))
+            {
                 probe.run(endpoint.as_deref(), step).await;
             }
         });
     };
+    let (share, nodes) = (plan.share, plan.survey.nodes.len());
+    let is_watching = state.is_troubled();
+    // The first paths go directly to the shards. Nodes with very many shards need several cycles.
+    let direct = keys.len().min(nodes * CYCLE_SECONDS);
+    for path in (0..direct).filter(|path| share.is_due(*path, false, second)) {
+        start(None, second / CYCLE_SECONDS * direct + path, Some(share.writes(path, second)));
+    }
     for (index, node) in plan.survey.nodes.iter().enumerate() {
-        start(None, round * plan.survey.nodes.len() + index);
+        if is_watching {
+            start(None, second * nodes + index, None);
+        }
         if node.is_down {
             state.alarms.excuse(node.name());
         }
@@ -272,7 +304,13 @@ pub(super) fn start_round(shared: &Arc<Shared>, round: usize) {
         if *is_down {
             state.alarms.excuse(endpoint.name.clone());
         } else if !endpoint.is_api() || plan.access_key.is_some() {
-            start(Some(endpoint.clone()), round + index);
+            let path = direct + index;
+            if share.is_due(path, endpoint.is_own, second) {
+                let writes = share.writes(path, second);
+                start(Some(endpoint.clone()), share.key(path, keys.len(), second), Some(writes));
+            } else if is_watching {
+                start(Some(endpoint.clone()), second + index, None);
+            }
         }
     }
 }
@@ -283,6 +321,7 @@ struct Probe<'a> {
     /// Through the client of the nodes.
     table: &'a Table,
     key: &'a Key,
+    is_sample: bool,
 }
 
 impl Probe<'_> {
@@ -296,7 +335,7 @@ impl Probe<'_> {
             if endpoint.is_guess.fetch_and(is_refused, Relaxed) && is_refused {
                 return;
             }
-        } else if step == Step::Write && result.is_ok() && trace.setback.is_none() {
+        } else if step != Step::EventualRead && result.is_ok() && trace.setback.is_none() {
             *lock(&self.key.leader) = trace.shard;
         }
         let (first, last, error) = match result {
@@ -312,7 +351,7 @@ impl Probe<'_> {
         let name = endpoint.map(|it| it.name.clone()).or_else(|| node.map(|node| node.name()));
         let leader = lock(&self.key.leader).and_then(|shard| self.plan.survey.node_of(shard));
         let clue = Clue { leader_zone: leader.and_then(|node| node.zone), error };
-        record(self.shared, name, step, first, last, &clue);
+        record(self.shared, name, step, [first, last], &clue, self.is_sample);
         if last.is_failure() {
             let down = self.plan.survey.nodes.iter().filter(|node| node.is_down);
             lock(&self.shared.journal)
@@ -355,14 +394,15 @@ impl Probe<'_> {
     }
 }
 
-/// Counts a request whose first try ended as `first`, and which ended as `last` after any retry.
+/// Counts a request whose first try ended as `first`, and which ended as `last` after any retry. A request that is
+/// not a sample counts only for the alarms, unless it has read wrong data.
 pub(super) fn record(
     shared: &Shared,
     endpoint: Option<String>,
     step: Step,
-    first: Outcome,
-    last: Outcome,
+    [first, last]: [Outcome; 2],
     clue: &Clue,
+    is_sample: bool,
 ) {
     let (now, counts) = (unix_seconds(), RequestCounts::one(step.operation(), last));
     let mut state = lock(&shared.state);
@@ -370,6 +410,12 @@ pub(super) fn record(
     if let Some(name) = &endpoint {
         let first_try = RequestCounts::one(step.operation(), first).both();
         state.alarms.record(now, Subject::Endpoint(name.clone()), first_try, clue);
+    }
+    if first.is_failure() {
+        (state.failed_at, state.has_news) = (Some(Instant::now()), true);
+    }
+    if !is_sample && last != Outcome::WrongData {
+        return;
     }
     *state.probes.entry(endpoint.clone().unwrap_or_default()).or_default() += counts;
     if counts.both().eligible() > 0 {

@@ -6,13 +6,18 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
 use forebay_client::availability::{
-    BUCKET_SECONDS, OTHER_TABLES, Report, RequestCounts, Scope, View, is_internal_table, lock,
-    unix_seconds,
+    BUCKET_SECONDS, History, OTHER_TABLES, Report, RequestCounts, Scope, View, is_internal_table,
+    lock, unix_seconds,
 };
+use forebay_client::{ClientError, ErrorCode, Item};
 use forebay_core::table::validate_table_name;
 
 use super::Shared;
-use super::alarms::{Clue, Subject, add_firing, first_fresh_bucket};
+use super::alarms::{Clue, FRESH_SECONDS, Subject, add_firing, first_fresh_bucket};
+
+/// How often a report is stored that has gained only successful probes. It must stay fresh. All canaries store at
+/// the same times, so that most reads find no change.
+const QUIET_SECONDS: u64 = FRESH_SECONDS / 2;
 
 /// Counts by report and row.
 type Rows = HashMap<u64, Vec<(Scope, RequestCounts)>>;
@@ -23,13 +28,24 @@ pub(super) struct Reports {
     is_failing: bool,
     /// Likewise for the spool.
     cannot_spool: bool,
+    /// When the last store succeeded.
+    stored_at: Option<u64>,
+    /// The newest reports, and their revisions from just before they were read.
+    newest: (Vec<Report>, Vec<Item>),
     /// The tables' counts at the last read, and its time.
     known: Option<(u64, Rows)>,
 }
 
 impl Reports {
+    /// Whether the reports should be stored now.
+    pub(super) fn is_due(&self, shared: &Shared) -> bool {
+        std::mem::take(&mut lock(&shared.state).has_news)
+            || self.stored_at.is_none_or(|at| at / QUIET_SECONDS != unix_seconds() / QUIET_SECONDS)
+    }
+
     /// Returns whether the history has every report that was unsent.
     pub(super) async fn store(&mut self, shared: &Shared) -> bool {
+        self.stored_at = None;
         let Some(history) = lock(&shared.state).history.clone() else { return false };
         let stored = history.store(&shared.journal).await;
         match (&stored, std::mem::replace(&mut self.is_failing, stored.is_err())) {
@@ -40,6 +56,7 @@ impl Reports {
             (Ok(()), true) => tracing::info!("the canary stores its reports again"),
             _ => {}
         }
+        self.stored_at = stored.is_ok().then(unix_seconds);
         stored.is_ok()
     }
 
@@ -58,18 +75,35 @@ impl Reports {
         self.cannot_spool = written.is_err();
     }
 
+    /// Reads the newest reports again, if any has changed. After an error there are none.
+    async fn refresh(&mut self, history: &History, start: u64) -> Result<(), ClientError> {
+        let (mut reports, known) = std::mem::take(&mut self.newest);
+        let revisions = match history.revisions(start).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownTable) => Vec::new(),
+            revisions => revisions?,
+        };
+        if revisions != known {
+            reports.clear();
+            history.read(start, |report| reports.push(report)).await?;
+        }
+        self.newest = (reports, revisions);
+        Ok(())
+    }
+
     /// Takes the alarms of all canaries from the newest reports, and counts what those have added for each table.
     pub(super) async fn read(&mut self, shared: &Shared) {
         let Some(history) = lock(&shared.state).history.clone() else { return };
         let (mut alarms, mut rows, now) = (Vec::new(), Rows::new(), unix_seconds());
-        let each = |report: Report| {
-            add_firing(&mut alarms, &report, now);
-            let of_tables = report.rows.into_iter().filter(|row| is_users_table(&row.scope.table));
-            rows.insert(report.id, of_tables.map(|row| (row.scope, row.counts)).collect());
-        };
-        let read = history.read(first_fresh_bucket(now), each).await;
+        let mut probing_nodes = BTreeSet::new();
+        let read = self.refresh(&history, first_fresh_bucket(now)).await;
+        for report in &self.newest.0 {
+            probing_nodes.extend(probing_node(report, now));
+            add_firing(&mut alarms, report, now);
+            let of_tables = report.rows.iter().filter(|row| is_users_table(&row.scope.table));
+            rows.insert(report.id, of_tables.map(|row| (row.scope.clone(), row.counts)).collect());
+        }
         let mut state = lock(&shared.state);
-        state.alarms_of_all = alarms;
+        (state.alarms_of_all, state.probing_nodes) = (alarms, probing_nodes);
         if read.is_err() || !shared.config.probes {
             return;
         }
@@ -87,6 +121,13 @@ impl Reports {
         }
         self.known = Some((now, rows));
     }
+}
+
+/// The node whose canary has written the report, if that canary probes and has not stopped.
+fn probing_node(report: &Report, now: u64) -> Option<String> {
+    let row = |view| report.rows.iter().find(|row| row.scope.view == view);
+    row(View::Canaries).filter(|_| now.abs_diff(report.updated) <= FRESH_SECONDS)?;
+    row(View::Shards)?.scope.endpoint.clone()
 }
 
 /// Any client can write a report, and these names become labels of metrics.

@@ -1,15 +1,20 @@
 //! What a canary knows at the moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use forebay_client::availability::{
-    Alarm, HISTORY_TABLE, History, Outcome, RequestCounts, Scope, TableCounts, View, lock,
+    Alarm, HISTORY_TABLE, History, Outcome, RequestCounts, Scope, TableCounts, View,
+    is_internal_table, lock,
 };
 
 use super::Shared;
 use super::alarms::{Alarms, Change};
 use super::discovery::Plan;
+
+/// How long a failed first try makes the canary probe everything. An alarm clears within that time.
+const WATCH: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct State {
@@ -25,6 +30,12 @@ pub(super) struct State {
     pub(super) probes: BTreeMap<String, RequestCounts>,
     /// When the last probe ended, or else the canary started.
     pub(super) probed_at: u64,
+    /// When a first try last failed.
+    pub(super) failed_at: Option<Instant>,
+    /// The journal has something that other canaries or operators wait for: a failure, an alarm, or a user's requests.
+    pub(super) has_news: bool,
+    /// The nodes whose canaries probe, by their reports in the history.
+    pub(super) probing_nodes: BTreeSet<String>,
     /// What all applications have reported since the start.
     pub(super) applications: TableCounts,
     /// The totals of the host's shards and of its router that the journal has.
@@ -41,9 +52,17 @@ impl State {
             alarms_of_all: Vec::new(),
             probes: BTreeMap::new(),
             probed_at: now,
+            failed_at: None,
+            has_news: false,
+            probing_nodes: BTreeSet::new(),
             applications: TableCounts::default(),
             collected: Default::default(),
         }
+    }
+
+    /// Whether a first try has failed lately.
+    pub(super) fn is_troubled(&self) -> bool {
+        self.failed_at.is_some_and(|at| at.elapsed() < WATCH)
     }
 
     /// The canary's own alarms, which are current even if the history is unavailable, and then those of the others.
@@ -97,8 +116,10 @@ impl Shared {
         };
         let totals = [(View::Shards, shards), (View::Routers, router)];
         for (at, (view, totals)) in totals.into_iter().enumerate() {
-            let new = totals.since(&state.collected[at]);
+            let collected = std::mem::take(&mut state.collected[at]);
+            let new = totals.since(&collected);
             for (table, counts) in new.filter(|(table, _)| *table != HISTORY_TABLE) {
+                state.has_news |= !is_internal_table(table) || counts.both().failed() > 0;
                 let (table, endpoint) = (table.to_owned(), plan.host_names[at].clone());
                 lock(&self.journal).add(now, Scope { view, table, endpoint }, counts);
             }
@@ -120,6 +141,7 @@ impl Shared {
         }
         let firing = state.alarms.firing();
         if !firing.is_empty() || !changes.is_empty() {
+            state.has_news = true;
             lock(&self.journal).set_alarms(now, &firing);
         }
     }

@@ -58,6 +58,7 @@ pub(crate) struct Archivers {
 
 struct Archiver {
     report: Arc<Report>,
+    span: tracing::Span,
     /// The node's operator port has the report.
     is_shown: bool,
     /// Dropping it makes the thread flush and end.
@@ -92,8 +93,7 @@ impl Archivers {
         for node in nodes {
             let start = || Archiver::start(config.clone(), node_config, node);
             let archiver = self.running.entry(node.native_addrs()[0]).or_insert_with(start);
-            log_span(node.native_addrs()[0])
-                .in_scope(|| archiver.report.look_for_hang(Instant::now()));
+            archiver.span.in_scope(|| archiver.report.look_for_hang(Instant::now()));
             if !archiver.is_shown && archiver.report.is_active() {
                 node.show_roles(vec![archiver.report.clone()]);
                 archiver.is_shown = true;
@@ -142,12 +142,13 @@ impl Archiver {
             node_config.encryption.keys.clone(),
             Arc::clone(&report),
         );
-        let _span = log_span(natives[0]).entered();
+        let span = log_span(natives[0]);
+        let _entered = span.clone().entered();
         let ended = spawn("archive", &report, move || {
             follower.run(&stopped);
             Ok(())
         });
-        Archiver { report, is_shown: false, stop, ended }
+        Archiver { report, span, is_shown: false, stop, ended }
     }
 }
 

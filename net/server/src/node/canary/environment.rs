@@ -14,8 +14,8 @@ use rand::Rng as _;
 
 use super::dynamodb::{Api, Trust};
 use super::{CanaryConfig, KEY_NAME, Port};
-use crate::admin_client::survey::take_survey;
-use crate::admin_client::{ask, ask_all, client_certificates, try_ask, unexpected};
+use crate::admin_client::survey::poll_survey;
+use crate::admin_client::{KeptConnection, ask, ask_all, client_certificates, try_ask, unexpected};
 use crate::config::canary::ApiUrl;
 use crate::exit::{Exit, Failure};
 use crate::names::Resolver;
@@ -30,6 +30,9 @@ pub(super) struct Configured {
     trust: Trust,
     /// The canaries' own key, and the revision of the cluster's keys that had it.
     fetched: Mutex<Option<(AccessKey, u64)>>,
+    /// To the node that provides the survey, and to the system group's leader.
+    to_node: Mutex<KeptConnection>,
+    to_leader: Mutex<KeptConnection>,
 }
 
 impl Configured {
@@ -37,7 +40,8 @@ impl Configured {
         let trust = Trust::for_urls(&config.targets.dynamodb, config.authority.as_deref())?;
         let [nodes, routers] =
             [&config.nodes, &config.targets.routers].map(|it| Resolver::start(it.clone()));
-        Ok(Configured { config, nodes, routers, trust, fetched: Mutex::default() })
+        let (fetched, to_node, to_leader) = Default::default();
+        Ok(Configured { config, nodes, routers, trust, fetched, to_node, to_leader })
     }
 
     fn router(&self) -> Option<Port> {
@@ -51,7 +55,9 @@ impl Configured {
     fn fetch_key(&self, leader: SocketAddr) -> Result<(), Failure> {
         let ask = |command| try_ask(leader, &AdminCommand::Keys(command)).map_err(|it| it.failure);
         let revision = lock(&self.fetched).as_ref().map(|(_, revision)| *revision);
-        let AdminAnswer::Keys(list) = ask(KeyCommand::Fetch { revision, after: None })? else {
+        let fetch = AdminCommand::Keys(KeyCommand::Fetch { revision, after: None });
+        let answer = lock(&self.to_leader).ask(leader, &fetch).map_err(|it| it.failure)?;
+        let AdminAnswer::Keys(list) = answer else {
             return Err(unexpected(leader));
         };
         let Some(keys) = list.keys else { return Ok(()) };
@@ -73,7 +79,7 @@ impl Environment for Configured {
         if nodes.is_empty() {
             return Err(("no node's name resolves".to_owned(), Some(Outcome::Unreachable)));
         }
-        take_survey(&nodes).map_err(|it| {
+        poll_survey(&mut lock(&self.to_node), &nodes).map_err(|it| {
             identity::follow(&self.nodes.addresses());
             (it.message, (it.exit == Exit::Unreachable).then_some(Outcome::Unreachable))
         })

@@ -2,7 +2,8 @@
 //! tables and transaction recovery, off the shards' cores. Metrics, `/status` and the threads' names call them `indexer`.
 //!
 //! Each thread works for a few shards, and the first one also runs the coordinator.
-//! Pump and coordinator start when one of these shards first holds a change queue, or leads a system group whose tables have features.
+//! The pump starts when one of these shards first holds a change queue, or leads a system group whose tables have features.
+//! The coordinator starts only in the second case.
 //! Recovery starts when it first leads a partition that has served transactions. The thread keeps no state that a
 //! restart needs, so a shutdown does not wait for it.
 //!
@@ -42,8 +43,10 @@ use shards::Shards;
 
 const SHARDS_PER_THREAD: usize = 4;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a task that has not started looks for work.
+/// How often the pump looks for work before it has started. A CreateTable may wait for it.
 const START_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for the recovery and the coordinator, which on most nodes never start.
+const STANDBY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The table services of a process's nodes; the default is for a process without nodes.
 #[derive(Default)]
@@ -127,10 +130,14 @@ async fn run(
     let pump = Pump::new(shards.clone(), Rc::clone(&runtime), options);
     let recovery = Recovery::new(shards.clone(), Rc::clone(&runtime), RecoveryOptions::default());
     let coordinator = Coordinator::new(shards.clone(), runtime, CoordinatorOptions::default());
-    let once = async |has_work: fn(&ShardMetrics) -> bool| {
+    let once = async |has_work: fn(&ShardMetrics) -> bool, interval| {
         while !metrics.iter().any(|shard| has_work(shard)) {
-            tokio::time::sleep(START_INTERVAL).await;
+            tokio::time::sleep(interval).await;
         }
+    };
+    let coordinate = async {
+        once(|shard| shard.feature_tables.get() > 0, STANDBY_INTERVAL).await;
+        coordinator.run().await
     };
     let publish = async {
         loop {
@@ -139,8 +146,8 @@ async fn run(
         }
     };
     tokio::select! {
-        () = async { once(has_features).await; tokio::join!(pump.run(), coordinator.run()); } => {}
-        () = async { once(has_transactions).await; recovery.run().await } => {}
+        () = async { once(has_features, START_INTERVAL).await; tokio::join!(pump.run(), coordinate); } => {}
+        () = async { once(has_transactions, STANDBY_INTERVAL).await; recovery.run().await } => {}
         () = shards.keep_fresh() => {}
         () = publish => {}
     }

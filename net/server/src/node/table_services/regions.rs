@@ -1,12 +1,13 @@
 //! The table services' clients of other regions, which follow the cluster's pairings.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_net::admin::{AdminAnswer, AdminCommand, Pairings, RegionCommand};
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use crate::admin_client::region::Region;
@@ -14,13 +15,12 @@ use crate::admin_client::transport::Nodes;
 use crate::admin_client::{ask, describe, system_leader};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-const START_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The paired regions, by name.
 #[derive(Default)]
 pub(super) struct Regions {
     /// A cluster without global tables never asks for its pairings.
-    is_needed: Cell<bool>,
+    needed: Notify,
     /// They are kept while the system group has no leader.
     by_name: RefCell<BTreeMap<String, Region>>,
 }
@@ -36,15 +36,13 @@ fn fetch(node: SocketAddr) -> Option<Box<Pairings>> {
 
 impl Regions {
     pub(super) fn get(&self, name: &str) -> Option<Rc<Nodes>> {
-        self.is_needed.set(true);
+        self.needed.notify_one();
         self.by_name.borrow().get(name).map(|region| Rc::clone(&region.nodes))
     }
 
     /// Never returns. `node` is one of this cluster.
     pub(super) async fn keep_fresh(&self, node: SocketAddr) {
-        while !self.is_needed.get() {
-            tokio::time::sleep(START_INTERVAL).await;
-        }
+        self.needed.notified().await;
         loop {
             let fetched = spawn_blocking(move || fetch(node)).await;
             // The supervisor reports a panic, and restarts the thread.
