@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use super::Oracle;
 use crate::process::{Host, Process, Reply, Response};
 
-const TABLE: &str = "orders";
+pub(super) const TABLE: &str = "orders";
 const PAUSE_MILLIS_MAX: u64 = 150;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 

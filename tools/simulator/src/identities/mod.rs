@@ -16,6 +16,8 @@
 //! has a [`client`], which writes through the router there, and the [`oracle`] knows where each write belongs.
 
 mod client;
+#[cfg(test)]
+mod idle;
 mod oracle;
 mod servers;
 mod site;
