@@ -116,6 +116,8 @@ fn one_full_leader_rejects_no_write_between_two_transfers() {
         });
         assert_eq!(reply, Some(Kind::NotLeaderReply));
         let next = cluster.leader_of_last();
+        // A new leader has its lease a moment before it serves.
+        cluster.millis(10);
         cluster.admin(next, &AdminCommand::MoveLeader { group, to: 256 * full as u32 });
         cluster.millis(30);
         assert_eq!(cluster.leader_of_last(), full);
