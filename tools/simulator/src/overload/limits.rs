@@ -98,7 +98,7 @@ fn judge(scenario: Scenario, known_misses: &[&str]) {
             run.settle(percent, if has_slow_follower { WINDOW_SECONDS } else { ONSET_SECONDS });
             let onset_millis = run.bench.lag_micros_max / 1_000;
             let before = refusals(&run);
-            let report = run.phase(percent, 12, Disturbance::Nothing);
+            let report = run.phase(percent, or_soak(7, 12), Disturbance::Nothing);
             let refused = Vec::from_iter(
                 refusals(&run).iter().zip(before).map(|(after, before)| after - before),
             );
