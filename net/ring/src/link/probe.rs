@@ -14,7 +14,7 @@
 //! An older connection may carry only small messages, such as heartbeats or the acknowledgements to a leader. So a shard
 //! also probes one of its links to other nodes each second, and the peer answers with a probe. If that connection ends
 //! without the answer, the shard probes all the others. An idle shard probes less often, because the probes would be
-//! most of its traffic, and no client waits for it.
+//! most of its traffic. The first requests after a pause may therefore meet a fault that it has not found yet.
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Hello, Probe};
@@ -81,7 +81,7 @@ impl Links {
         self.mark(conn);
     }
 
-    /// Sets whether the shard has had no requests from applications lately.
+    /// Sets whether the shard has neither served nor replicated applications' requests lately.
     pub fn set_idle(&mut self, is_idle: bool) {
         self.probes.is_idle = is_idle;
     }

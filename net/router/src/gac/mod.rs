@@ -11,7 +11,8 @@
 //! configuration, because they accept grants from any server that polls them. With several servers,
 //! each polls every shard, and a shard uses the grants of two.
 //!
-//! If no table has a limit, a server polls only once a second, and nearly as rarely while all such tables are idle. A server on standby does not poll at all.
+//! If no table has a limit, a server polls only once a second, and nearly as rarely while all such tables are idle.
+//! A server on standby does not poll at all.
 //!
 //! Servers also tell all shards which shards are saturated, because a burst of writes loads every
 //! replica of a group.

@@ -313,6 +313,7 @@ impl Router {
         self.context.metrics.connections_lost.add(1);
         if self.upstreams.is_server(ended.at) {
             self.complete[ended.at as usize] = false;
+            self.keys_signalled();
             for asked in self.lookups.lost(ended.at) {
                 self.context.metrics.lookups_lost.add(1);
                 self.unanswered(&asked);

@@ -24,16 +24,18 @@ pub(super) async fn run(shared: &Shared) {
         let Some(plan) = lock(&shared.state).plan.clone().filter(|_| shared.config.probes) else {
             continue;
         };
-        let nodes =
-            plan.survey.nodes.iter().filter(|it| !it.is_down).map(|it| (it.name(), it.shards[0]));
-        let routers = plan.endpoints.iter().filter(|(_, is_down)| !is_down);
-        let routers = routers.filter_map(|(it, _)| Some((it.name.clone(), it.working_router()?)));
+        let nodes = plan.survey.nodes.iter().enumerate().filter(|(_, it)| !it.is_down);
+        let nodes = nodes.map(|(at, it)| (at, plan.share, (it.name(), it.shards[0])));
+        let routers = plan.numbered_endpoints().filter_map(|(at, share, (it, is_down))| {
+            Some((at, share, (it.name.clone(), it.working_router().filter(|_| !is_down)?)))
+        });
         let all = Vec::from_iter(nodes.chain(routers));
         let period = unix_seconds() as usize / ROUNDS;
         // While any connection fails, the canary finds out by itself whether all do.
-        let is_own =
-            |(at, _): &(usize, _)| plan.share.in_zone.owns(*at, period) || !failing.is_empty();
-        let own = Vec::from_iter(all.iter().enumerate().filter(is_own).map(|(_, it)| it.clone()));
+        let own = all
+            .iter()
+            .filter(|(at, share, _)| share.in_zone.owns(*at, period) || !failing.is_empty());
+        let own = Vec::from_iter(own.map(|(.., it)| it.clone()));
         let config = client_config(shared.environment.client_tls());
         failing = connect_due(&own, round, &failing, (&config, &plan.guard)).await;
         // An application would connect to another endpoint.

@@ -1,5 +1,6 @@
 //! Finds what a canary probes: the cluster's nodes, their endpoints, and a key in each partition of its table.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,10 @@ pub(super) struct Plan {
     pub(super) table: Option<(Table, Arc<[Key]>)>,
     /// Routers and DynamoDB endpoints, each with whether its node is down.
     pub(super) endpoints: Vec<(Arc<Endpoint>, bool)>,
+    /// Of the probes that go directly to the nodes.
     pub(super) share: Share,
+    /// Of those through routers, and through DynamoDB endpoints.
+    endpoint_shares: [Share; 2],
     pub(super) access_key: Option<(String, Secret)>,
     /// The names of the canary's own node and router, as endpoints.
     pub(super) host_names: [Option<String>; 2],
@@ -211,16 +215,16 @@ impl Discovery {
         let own_router = environment.own_router(own);
         let is_hosted = environment.host_counts().is_some();
         let mut state = lock(&shared.state);
-        let shares = |node: &&SurveyedNode| {
-            let probes = !node.is_down && state.probing_nodes.contains(&node.name());
-            *node == own || (is_hosted && probes)
+        let alone = BTreeMap::new();
+        let probing = if is_hosted { &state.probing_nodes } else { &alone };
+        let share_of_kind = |is_api| {
+            let of_kind = self.endpoints.iter().filter(|it| it.is_api() == is_api);
+            let names = Vec::from_iter(of_kind.map(|it| it.name.as_str()));
+            share(survey, config.zone, probing, Some(&names))
         };
-        let canaries = Vec::from_iter(survey.nodes.iter().filter(shares));
-        let rank = canaries.iter().take_while(|node| **node != own).count();
-        let mut zones = Vec::from_iter(canaries.iter().map(|node| node.zone));
-        zones[rank] = config.zone;
         let plan = Plan {
-            share: Share::new(&zones, rank),
+            share: share(survey, config.zone, probing, None),
+            endpoint_shares: [false, true].map(share_of_kind),
             survey: survey.clone(),
             guard: environment.guard(),
             table: self.table.clone(),
@@ -242,11 +246,70 @@ impl Discovery {
     }
 }
 
+impl Plan {
+    /// The endpoints, each with a number on which the canaries that share it agree, and with this canary's share.
+    pub(super) fn numbered_endpoints(
+        &self,
+    ) -> impl Iterator<Item = (usize, Share, &(Arc<Endpoint>, bool))> {
+        let mut next = [0, self.survey.nodes.len()];
+        self.endpoints.iter().map(move |entry| {
+            let kind = usize::from(entry.0.is_api());
+            next[kind] += 1;
+            (next[kind] - 1, self.endpoint_shares[kind], entry)
+        })
+    }
+}
+
+/// This canary's share of the direct probes, or of those through `endpoints`, which are of one kind and in the order of
+/// the nodes. A canary derives such a list from its own node's endpoint, which it probes in every cycle. So another
+/// canary has the same list if it has probed the endpoint that this list has for its node.
+fn share(
+    survey: &Survey,
+    zone: Option<u16>,
+    probing: &BTreeMap<String, BTreeSet<String>>,
+    endpoints: Option<&[&str]>,
+) -> Share {
+    let shares = |(at, node): &(usize, &SurveyedNode)| {
+        let has_list = |probed: &BTreeSet<String>| {
+            endpoints.is_none_or(|names| names.get(*at).is_some_and(|it| probed.contains(*it)))
+        };
+        *at == survey.first || (!node.is_down && probing.get(&node.name()).is_some_and(has_list))
+    };
+    let canaries = Vec::from_iter(survey.nodes.iter().enumerate().filter(shares));
+    let rank = canaries.iter().take_while(|(at, _)| *at != survey.first).count();
+    let mut zones = Vec::from_iter(canaries.iter().map(|(_, node)| node.zone));
+    zones[rank] = zone;
+    Share::new(&zones, rank)
+}
+
 /// Another canary may be creating it too. The next discovery opens it.
 async fn create(client: &Client, partitions: usize) -> Result<(), ClientError> {
     let schema = KeySchema::partition_only(probe::KEY, KeyType::S);
     match client.create_table(CANARY_TABLE, schema).partitions(partitions as u32).send().await {
         Err(error) if error.code() != Some(ErrorCode::TableExists) => Err(error),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_canary_that_does_not_know_the_routers_takes_no_turn_for_them() {
+        let node = |at: u8| SurveyedNode {
+            label: at.to_string(),
+            shards: Vec::new(),
+            peers: Vec::new(),
+            zone: Some(1),
+            is_down: false,
+        };
+        let survey = Survey { nodes: (0..4).map(node).collect(), first: 3, ..Survey::default() };
+        // Node 0 has no router, and node 1 has one at another port.
+        let probed = [(0, "node 1"), (1, "elsewhere"), (2, "c")];
+        let probing = probed.map(|(at, name)| (node(at).name(), [name.to_owned()].into())).into();
+        let of = |endpoints| share(&survey, Some(1), &probing, endpoints);
+        assert_eq!(of(None), Share::new(&[Some(1); 4], 3));
+        assert_eq!(of(Some(&["a", "b", "c", "d"])), Share::new(&[Some(1); 2], 1));
     }
 }

@@ -211,7 +211,7 @@ impl Endpoint {
         (!self.is_guess.load(Relaxed) && !self.is_failing.load(Relaxed)).then_some(at)
     }
 
-    fn is_api(&self) -> bool {
+    pub(super) fn is_api(&self) -> bool {
         matches!(self.protocol, Protocol::DynamoDb(_))
     }
 
@@ -290,7 +290,8 @@ pub(super) fn start_round(shared: &Arc<Shared>, second: usize) {
     // The first paths go directly to the shards. Nodes with very many shards need several cycles.
     let direct = keys.len().min(nodes * CYCLE_SECONDS);
     for path in (0..direct).filter(|path| share.is_due(*path, false, second)) {
-        start(None, second / CYCLE_SECONDS * direct + path, Some(share.writes(path, second)));
+        let writes = share.writes(path, keys.len(), second);
+        start(None, second / CYCLE_SECONDS * direct + path, Some(writes));
     }
     for (index, node) in plan.survey.nodes.iter().enumerate() {
         if is_watching {
@@ -300,13 +301,13 @@ pub(super) fn start_round(shared: &Arc<Shared>, second: usize) {
             state.alarms.excuse(node.name());
         }
     }
-    for (index, (endpoint, is_down)) in plan.endpoints.iter().enumerate() {
+    for (index, share, (endpoint, is_down)) in plan.numbered_endpoints() {
         if *is_down {
             state.alarms.excuse(endpoint.name.clone());
         } else if !endpoint.is_api() || plan.access_key.is_some() {
             let path = direct + index;
             if share.is_due(path, endpoint.is_own, second) {
-                let writes = share.writes(path, second);
+                let writes = share.writes(path, keys.len(), second);
                 start(Some(endpoint.clone()), share.key(path, keys.len(), second), Some(writes));
             } else if is_watching {
                 start(Some(endpoint.clone()), second + index, None);

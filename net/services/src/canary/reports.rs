@@ -1,7 +1,6 @@
 //! Stores a canary's reports, keeps them in a file while the cluster cannot, and reads those of the others.
 
-use std::collections::BTreeSet;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
@@ -94,10 +93,14 @@ impl Reports {
     pub(super) async fn read(&mut self, shared: &Shared) {
         let Some(history) = lock(&shared.state).history.clone() else { return };
         let (mut alarms, mut rows, now) = (Vec::new(), Rows::new(), unix_seconds());
-        let mut probing_nodes = BTreeSet::new();
+        let mut probing_nodes = BTreeMap::<_, BTreeSet<_>>::new();
         let read = self.refresh(&history, first_fresh_bucket(now)).await;
         for report in &self.newest.0 {
-            probing_nodes.extend(probing_node(report, now));
+            if let Some(node) = probing_node(report, now) {
+                let probes = report.rows.iter().filter(|row| row.scope.view == View::Canaries);
+                let endpoints = probes.filter_map(|row| row.scope.endpoint.clone());
+                probing_nodes.entry(node).or_default().extend(endpoints);
+            }
             add_firing(&mut alarms, report, now);
             let of_tables = report.rows.iter().filter(|row| is_users_table(&row.scope.table));
             rows.insert(report.id, of_tables.map(|row| (row.scope.clone(), row.counts)).collect());

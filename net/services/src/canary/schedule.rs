@@ -2,7 +2,8 @@
 //!
 //! The canaries of a zone divide the paths among them, and probe each one once in a cycle. The work of a canary
 //! therefore does not grow with the cluster. They agree by the wall clock, and exchange the paths after each cycle, so
-//! that in time every canary uses every path.
+//! that in time every canary uses every path. Routers and DynamoDB endpoints are divided only among the canaries that
+//! know them.
 //!
 //! Writes cost most, and whether they fail does not depend on the client's zone. So the zones take turns to include the
 //! write in a path's probe, and all canaries take turns to probe the [features](super::features).
@@ -59,9 +60,11 @@ impl Share {
         }
     }
 
-    /// Whether the probe of the path in this second includes the write.
-    pub(super) fn writes(self, path: usize, second: usize) -> bool {
-        self.of_zone.owns(path, second / CYCLE_SECONDS)
+    /// Whether the probe of the path in this second includes the write. Each pass over the keys begins with the next
+    /// zone, because a key would otherwise meet the same turn every time if the zones divide the keys evenly.
+    pub(super) fn writes(self, path: usize, keys: usize, second: usize) -> bool {
+        let cycle = second / CYCLE_SECONDS;
+        self.of_zone.owns(path, cycle % keys + cycle / keys)
     }
 
     /// Whether this canary probes the path in this second. `is_own`: in every cycle, because no other canary may know it.
@@ -103,7 +106,7 @@ mod tests {
                         panic!("a canary probes one path a second");
                     };
                     probes[path][share.zone - 1] += 1;
-                    writes[path] += usize::from(share.writes(path, second));
+                    writes[path] += usize::from(share.writes(path, nodes.into(), second));
                 }
             }
             assert_eq!((probes, writes), (vec![[1; 3]; paths], vec![1; paths]));
@@ -112,11 +115,24 @@ mod tests {
     }
 
     #[test]
+    fn every_zone_writes_every_key_through_every_path() {
+        for keys in [1, 2, 3, 5, 6, 15, 24, 96] {
+            for (share, path) in shares(3).into_iter().flat_map(|it| (0..9).map(move |at| (it, at)))
+            {
+                let seconds = (0..ZONES * keys).map(|cycle| (7 * keys + cycle) * CYCLE_SECONDS);
+                let writing = seconds.filter(|second| share.writes(path, keys, *second));
+                let written = BTreeSet::from_iter(writing.map(|it| share.key(path, keys, it)));
+                assert_eq!(written.len(), keys, "path {path}");
+            }
+        }
+    }
+
+    #[test]
     fn one_canary_uses_every_path_in_time_and_three_zones_use_three_keys_in_a_cycle() {
         let (share, alone) = (shares(12)[7], Share::new(&[None], 0));
         assert!((0..36).all(|path| (0..36).any(|second| share.is_due(path, false, second))));
         assert!((0..36).all(|path| (0..9).any(|second| share.is_due(path, true, second))));
-        assert!((0..36).all(|path| alone.writes(path, 5) && alone.in_cluster.owns(0, path)));
+        assert!((0..36).all(|path| alone.writes(path, 3, 5) && alone.in_cluster.owns(0, path)));
         assert_eq!(BTreeSet::from_iter(shares(3).iter().map(|it| it.key(5, 3, 900))).len(), 3);
         let seconds = [99, 100, 101, 102, 103, 7].map(|now| next_second(100, now));
         assert_eq!(seconds, [99, 101, 101, 101, 103, 7]);

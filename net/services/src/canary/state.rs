@@ -34,8 +34,8 @@ pub(super) struct State {
     pub(super) failed_at: Option<Instant>,
     /// The journal has something that other canaries or operators wait for: a failure, an alarm, or a user's requests.
     pub(super) has_news: bool,
-    /// The nodes whose canaries probe, by their reports in the history.
-    pub(super) probing_nodes: BTreeSet<String>,
+    /// The nodes whose canaries probe, each with the endpoints that it has probed, by their reports in the history.
+    pub(super) probing_nodes: BTreeMap<String, BTreeSet<String>>,
     /// What all applications have reported since the start.
     pub(super) applications: TableCounts,
     /// The totals of the host's shards and of its router that the journal has.
@@ -54,7 +54,7 @@ impl State {
             probed_at: now,
             failed_at: None,
             has_news: false,
-            probing_nodes: BTreeSet::new(),
+            probing_nodes: BTreeMap::new(),
             applications: TableCounts::default(),
             collected: Default::default(),
         }

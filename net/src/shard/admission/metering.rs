@@ -13,7 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::admission::{Admission, Capacity, Caps, Operation, Units, partition_weight};
+use forebay_core::admission::{
+    Admission, Capacity, Caps, Operation, Report, Units, partition_weight,
+};
 use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
@@ -42,6 +44,9 @@ const REFRESH_TABLES: usize = 64;
 /// All GAC servers count as lost after this long without a poll. Each polls at least once a
 /// second.
 const GAC_SILENT_NANOS: u64 = 3 * Nanos::PER_SECOND;
+
+/// The least demand that keeps a GAC server from counting a shard as idle, in thousandths of a unit a second.
+const WANTED_TOKEN: u64 = 100;
 
 /// A shard's capacity limits and consumed units.
 #[derive(Debug)]
@@ -240,6 +245,22 @@ impl Metering {
         }
     }
 
+    /// Reports a token demand while the shard has saved less than a second of some limit, as after that was set or
+    /// raised. GAC servers do not know the limits, and would otherwise poll too rarely for a sudden load.
+    fn ask_for_savings(&self, reports: &mut [Report]) {
+        let lacks_savings = |report: &Report| {
+            let Some(notice) = self.capacities.get(&TableId(report.table)) else { return false };
+            let limits = match notice.capacity {
+                Capacity::Provisioned { read_units, write_units } => [read_units, write_units],
+                _ => notice.on_demand_max,
+            };
+            i128::from(report.saved) < 1000 * i128::from(limits[report.operation as usize])
+        };
+        if let Some(report) = reports.iter_mut().find(|it| lacks_savings(it)) {
+            report.wanted = report.wanted.max(WANTED_TOKEN);
+        }
+    }
+
     /// Handles a GAC server's poll: applies its grants, and responds with this shard's demand.
     pub(in crate::shard) fn handle_grants(
         &mut self,
@@ -260,7 +281,8 @@ impl Metering {
         }
         let saturated = request.crowded.iter().map(|peer| Peer(peer.to_native()));
         self.admission.set_saturated(saturated, groups.now);
-        let (reports, has_more) = self.admission.report_page(request.tables(), groups.now);
+        let (mut reports, has_more) = self.admission.report_page(request.tables(), groups.now);
+        self.ask_for_savings(&mut reports);
         let has_room = self.admission.has_spare_throughput(groups.now);
         let (cluster, nodes, shards) = groups.shard_places(request.nodes.to_native());
         let reports =

@@ -22,7 +22,7 @@ use crate::shard::{Caller, Mail, ShardMessage};
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The interval once every leader pushes changes. The polls then only replace a lost message.
-const POLL_NANOS_PUSHED: u64 = 750 * Nanos::PER_MILLI;
+const POLL_NANOS_PUSHED: u64 = 500 * Nanos::PER_MILLI;
 /// The other shards poll too, because they keep serving after shard 0 has failed.
 const FALLBACK_POLL_NANOS: u64 = 5 * Nanos::PER_SECOND;
 

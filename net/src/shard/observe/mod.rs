@@ -28,8 +28,8 @@ use outages::{Unserved, is_leaderless};
 
 /// How often the expensive gauges are updated.
 const PUBLISH_NANOS: u64 = Nanos::PER_SECOND / 4;
-/// A shard is idle after so long without a request from an application. Requests that a network fault keeps away must
-/// not make it idle before its links have been probed.
+/// A shard is idle after so long without an application's request or replicated write. Requests that a network fault
+/// keeps away must not make it idle before its links have been probed.
 const IDLE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 /// A walk over all groups takes about 2 µs for each, and is followed by this pause for each: 1% of the core.
 const WALK_PAUSE_NANOS: u64 = 250 * Nanos::PER_MICRO;
@@ -125,8 +125,10 @@ pub(super) struct Observer {
     pub(super) publish_at: Nanos,
     /// The same for those that need a walk over all groups.
     walk_at: Nanos,
-    /// The shard is idle from then on, unless an application sends a request.
+    /// The shard is idle from then on, unless it serves or replicates an application's request.
     idle_at: Nanos,
+    /// The sum of the chosen slots of applications' partitions at the last walk. It changes on followers too.
+    chosen_slots: u64,
     /// The last publication left those out, so that another must follow even if the shard is idle.
     pub(super) owes_walk: bool,
 }
@@ -164,10 +166,6 @@ impl Shard {
         self.observer.owes_walk = !walks;
         if walks {
             self.observer.walk_at = self.groups.now + self.groups.walk_pause_nanos();
-            let requested = self.items.metering.admission.requested().map(GroupOrdinal);
-            if requested.filter_map(|it| self.groups.tables.name_of(it)).any(is_for_applications) {
-                self.observer.idle_at = self.groups.now + IDLE_NANOS;
-            }
         }
         metrics.connections_open.set(self.requests.connections.open_count() as u64);
         let cluster =
@@ -249,9 +247,25 @@ impl Shard {
             |id| tables.get(id).ok().map(|table| table.description.name.as_str()),
             tables.iter().map(|table| table.description.name.as_str()),
         );
+        self.observe_activity();
         let partitions = self.partition_status();
         // A reader holds the list at this moment: it is published again after the next walk.
         let _ = self.groups.context.metrics.publish_partitions(partitions);
+    }
+
+    /// Postpones idleness if an application has used the shard since the last walk.
+    fn observe_activity(&mut self) {
+        let Groups { tables, store, now, .. } = &self.groups;
+        let chosen_slots = (tables.iter().filter(|it| is_for_applications(&it.description.name)))
+            .flat_map(|table| table.partitions())
+            .map(|(group, _)| store.groups.stats(group).chosen_slot.0)
+            .fold(0, u64::wrapping_add);
+        let requested = self.items.metering.admission.requested().map(GroupOrdinal);
+        if std::mem::replace(&mut self.observer.chosen_slots, chosen_slots) != chosen_slots
+            || requested.filter_map(|it| tables.name_of(it)).any(is_for_applications)
+        {
+            self.observer.idle_at = *now + IDLE_NANOS;
+        }
     }
 
     fn partition_status(&self) -> Vec<PartitionStatus> {

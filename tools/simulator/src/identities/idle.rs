@@ -112,6 +112,12 @@ fn gac_servers_poll_rarely_while_a_limited_table_is_idle() {
     servers.pass(12_000, 12_000).unwrap();
     let idle = count(&mut servers, "grants");
     assert!(busy >= 110 && idle <= 18, "three servers have sent {busy} polls, and then {idle}");
+    // The shards' savings are far below a second of the new limit.
+    let capacity = Capacity::Provisioned { read_units: 1_000, write_units: 40_000 };
+    send(&mut servers, &AdminCommand::Table { name: TABLE.to_owned(), capacity: Some(capacity) });
+    servers.pass(1_000, 1_000).unwrap();
+    let raised = count(&mut servers, "grants");
+    assert!(raised >= 100, "three servers have sent {raised} polls after the limit was raised");
 }
 
 #[test]

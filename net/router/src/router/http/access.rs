@@ -79,7 +79,7 @@ impl Router {
         }
     }
 
-    /// Polls at once: a MemDS server has signalled a change, or has just been connected.
+    /// Polls at once: a MemDS server has signalled a change, has just been connected, or was lost, perhaps with a signal.
     pub(in crate::router) fn keys_signalled(&mut self) {
         if let Some(access) = &mut self.http.access {
             access.poll_at = self.now;

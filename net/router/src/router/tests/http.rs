@@ -219,6 +219,13 @@ fn access_keys_are_polled_once_a_second_only_if_both_servers_signal_changes() {
         world.run_for(4000 * MILLI);
         assert_eq!(world.memds[0].polls - polls, expected);
     }
+    let polls = world.memds[0].polls;
+    while world.memds[0].polls == polls {
+        world.run_for(10 * MILLI);
+    }
+    world.stop_memds(1);
+    world.run_for(100 * MILLI);
+    assert!(world.memds[0].polls > polls + 1, "a signal may be lost with its connection");
 }
 
 #[test]
