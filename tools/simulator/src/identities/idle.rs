@@ -104,16 +104,17 @@ fn gac_servers_poll_rarely_while_a_limited_table_is_idle() {
     let mut servers = Servers::new(&mut world);
     servers.found(FIRST);
     servers.pass(2_000, 2_000).unwrap();
-    let capacity = Capacity::Provisioned { read_units: 1_000, write_units: 1_000 };
+    let capacity = Capacity::Provisioned { read_units: 100, write_units: 1_000 };
     send(&mut servers, &AdminCommand::Table { name: TABLE.to_owned(), capacity: Some(capacity) });
     servers.pass(1_000, 1_000).unwrap();
     let busy = count(&mut servers, "grants");
-    FIRST.for_each(|server| servers.world.kill_role(server * PROCESSES.len() + CLIENT));
+    // Without their routers, the clients still send admin commands.
+    FIRST.for_each(|server| servers.world.kill_role(server * PROCESSES.len()));
     servers.pass(12_000, 12_000).unwrap();
     let idle = count(&mut servers, "grants");
     assert!(busy >= 110 && idle <= 18, "three servers have sent {busy} polls, and then {idle}");
     // The shards' savings are far below a second of the new limit.
-    let capacity = Capacity::Provisioned { read_units: 1_000, write_units: 40_000 };
+    let capacity = Capacity::Provisioned { read_units: 6_000, write_units: 1_000 };
     send(&mut servers, &AdminCommand::Table { name: TABLE.to_owned(), capacity: Some(capacity) });
     servers.pass(1_000, 1_000).unwrap();
     let raised = count(&mut servers, "grants");
