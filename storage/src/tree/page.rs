@@ -51,7 +51,7 @@ use crate::block::BLOCK_BYTES;
 pub const HEADER_BYTES: usize = 40;
 /// Bytes of a slot.
 pub const SLOT_BYTES: usize = 8;
-/// Bytes of an encoded [`ChildRef`].
+/// Bytes of an encoded `ChildRef`.
 pub const CHILD_BYTES: usize = 48;
 /// Bytes of a full leaf entry beside key suffix and item.
 pub const LEAF_FIXED_BYTES: usize = 20;
