@@ -63,6 +63,8 @@ pub(crate) struct Node {
     incarnations: u64,
     /// The process is stopped (SIGSTOP).
     pub(crate) stopped: bool,
+    /// The timer that its last turn has asked for.
+    pub(crate) wake_at: Option<Nanos>,
     /// Nothing on its log completes.
     pub(crate) log_hangs: bool,
     /// The same for its pages.
@@ -134,6 +136,7 @@ impl Cluster {
             known: None,
             incarnations: 0,
             stopped: false,
+            wake_at: None,
             log_hangs: false,
             pages_hang: false,
             loses_large_packets: false,
@@ -377,7 +380,7 @@ impl Cluster {
                 (self.opens(place, 0, Some(token)), self.opens(peer, PEER_LISTENER, None));
             self.wire([End::Node(place, from), End::Node(peer, to)]);
         }
-        fx.wake_at = None;
+        self.nodes[place].wake_at = fx.wake_at.take();
         fx.run_again = false;
         self.nodes[place].fx = fx;
     }

@@ -4,7 +4,7 @@ use forebay_core::digest::Digest;
 use forebay_core::item::{ItemRef, Value};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
-    AdminRequest, BatchOperation, DeleteTableRequest, DescribeTableRequest, ErrorCode,
+    AdminRequest, BatchOperation, DeleteTableRequest, DescribeTableRequest, ErrorCode, Kind,
     RestoreRequest, RoutesRequest,
 };
 use forebay_core::table::{Features, Restore, TableDescription, TableRecord, TableSettings};
@@ -14,6 +14,7 @@ use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, RestoreCommand,
 };
 
+use crate::cluster::Cluster;
 use crate::requests::{batch, bytes, get, item, key, put, scan};
 use crate::shell::{Client, Reply, Sim, SimConfig};
 
@@ -188,4 +189,20 @@ fn a_backup_call_gets_a_workers_result_or_an_error_that_says_why_not() {
     sim.steps(2);
     sim.now = sim.now + 9 * Nanos::PER_SECOND;
     assert_eq!(sim.wait(router, asked).code(), Some(ErrorCode::Overloaded));
+}
+
+#[test]
+fn a_load_yields_to_a_lagging_follower_only_until_it_is_overdue() {
+    let mut cluster = Cluster::new(1, &[0, 1, 2], 3);
+    let table = cluster.create_table("copy", 1).id.0;
+    cluster.ask_all(&put(table, &bytes(&item("first", 0))), Kind::WriteReply);
+    let leader = cluster.leader_of_last();
+    cluster.nodes[(leader + 1) % 3].log_hangs = true;
+    let items = Vec::from_iter((0..50).map(|n| bytes(&item(&n.to_string(), "x".repeat(4_000)))));
+    let began = cluster.now;
+    let deadline_unix_millis = 1_700_000_000_000 + began.0 / Nanos::PER_MILLI + 5_000;
+    let reply = cluster.ask(leader, &load(table, &items, deadline_unix_millis));
+    let (kind, millis) = (reply.map(|it| it.0), cluster.now.since(began) / Nanos::PER_MILLI);
+    assert_eq!(kind, Some(Kind::BatchWriteReply), "after {millis} ms");
+    assert!((500..1_000).contains(&millis), "{millis} ms");
 }

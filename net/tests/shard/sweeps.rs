@@ -17,7 +17,9 @@ use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Projected, Stream, StreamView, TableDescription,
     TableSettings, from_json, to_json,
 };
+use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use forebay_net::frame;
 use forebay_net::machine::SendBuf;
 
 use super::cluster::Cluster;
@@ -459,6 +461,94 @@ fn before_version_14_a_stream_is_trimmed_row_by_row_with_the_same_result() {
         next = reply.next;
     }
     assert!(rows == kept);
+}
+
+const FILL_ROWS: u64 = 250;
+
+/// A cluster in which a follower of an index has a hanging WAL. Returns it with the index's leader, and with a
+/// backfill's request that exceeds the slack.
+fn lagging_index() -> (Cluster, usize, SendBuf) {
+    let mut cluster = Cluster::new(1, &[0, 1, 2], 3);
+    let (table, settings) =
+        (ConfigureTarget::New(create_table("base", b'S', None, 1)), &base_settings());
+    cluster.ask_all(
+        &ConfigureTableRequest { table, settings, enforce_capacity: false },
+        Kind::TableReply,
+    );
+    let name = &index_table_name("base", "by-value");
+    let table = cluster.ask_for_table(&DescribeTableRequest { name });
+    let group = table.partitions[0].group.0;
+    let configure = PartitionRequest::Configure(to_json(&Config::Index { floor: 1, oldest: 1 }));
+    cluster.ask_all(&ChangeRequest::Partition(group, configure), Kind::ChangeReply);
+    let leads = cluster.members().into_iter().find(|(_, it)| it.lease && it.group == group);
+    let (leader, _) = leads.unwrap();
+    cluster.nodes[(leader + 1) % 3].log_hangs = true;
+    let payload = &bytes(&item("job", "x".repeat(1_000)));
+    let row = |number| keyed(&table, b"pending", number, Row { version: 1, payload });
+    let (rows, mut fill) = ((0..FILL_ROWS).map(row).collect(), SendBuf::new());
+    frame::append(&mut fill, 1, &ChangeRequest::Partition(group, PartitionRequest::Fill { rows }));
+    (cluster, leader, fill)
+}
+
+#[test]
+fn a_backfill_without_slack_reports_its_progress_once_it_is_overdue() {
+    let (mut cluster, leader, fill) = lagging_index();
+    let began = cluster.now;
+    let (kind, payload) = cluster.send(leader, &fill).expect("it reports in time");
+    assert_eq!(kind, Kind::ChangeReply);
+    let mut aligned = SendBuf::new();
+    aligned.extend_from_slice(&payload);
+    let count = rkyv::from_bytes::<ChangeReply, rkyv::rancor::Failure>(&aligned).unwrap().count;
+    let millis = cluster.now.since(began) / Nanos::PER_MILLI;
+    assert!((1..FILL_ROWS).contains(&count), "{count} rows");
+    assert!((500..1_000).contains(&millis), "{millis} ms");
+}
+
+#[test]
+fn a_shard_sets_a_timer_while_a_backfill_waits_for_slack() {
+    let (mut cluster, leader, fill) = lagging_index();
+    cluster.connect_and_send(leader, &fill);
+    cluster.millis(50);
+    for _ in 0..50 {
+        cluster.step();
+        let nanos = cluster.nodes[leader].wake_at.map(|it| it.since(cluster.now));
+        assert!(nanos.is_some_and(|it| it <= 2 * Nanos::PER_MILLI), "{nanos:?}");
+    }
+}
+
+#[test]
+fn a_sweep_yields_to_a_lagging_follower_only_until_it_is_overdue() {
+    let mut cluster = Cluster::new(1, &[0, 1, 2], 3);
+    let table = cluster.create_table("items", 1);
+    // The keys are long, so that their deletes exceed the slack.
+    let item = |number| bytes(&item(&format!("{number:1500}"), 0).with("expires", 1_699_999_000));
+    for items in Vec::from_iter((0..150).map(item)).chunks(10) {
+        let puts = items.iter().map(|bytes| BatchOperation { delete: false, bytes }).collect();
+        cluster.ask_all(&batch(table.id.0, puts), Kind::BatchWriteReply);
+    }
+    let config = Config::Base(Box::new(BaseConfig {
+        revision: 1,
+        schema: table.schema.clone(),
+        hash_seed: table.hash_seed,
+        indexes: Vec::new(),
+        ttl_attribute: Some("expires".to_owned()),
+        stream: None,
+        stream_table: None,
+        regions: None,
+        limits: Limits::default(),
+    }));
+    let change = |request| ChangeRequest::Partition(table.partitions[0].group.0, request);
+    cluster.ask_all(&change(PartitionRequest::Configure(to_json(&config))), Kind::ChangeReply);
+    let leader = cluster.leader_of_last();
+    cluster.nodes[(leader + 1) % 3].log_hangs = true;
+    let sweep = change(PartitionRequest::Sweep { after: Vec::new(), now_micros: u64::MAX });
+    let step = |_| {
+        let began = cluster.now;
+        assert_eq!(cluster.ask(leader, &sweep).map(|it| it.0), Some(Kind::ChangeReply));
+        cluster.now.since(began) / Nanos::PER_MILLI
+    };
+    let millis = (0..150).map(step).find(|it| *it >= 500);
+    assert!(millis.is_some_and(|it| it < 1_000), "{millis:?} ms");
 }
 
 forebay_core::catches! {

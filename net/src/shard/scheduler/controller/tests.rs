@@ -275,3 +275,18 @@ fn a_write_that_has_only_read_a_page_is_refused_after_the_whole_target_time() {
         .map(|millis| controller.expire(since + millis * Nanos::PER_MILLI, |it| *it < 100).len());
     assert_eq!(expired, [0, 100]);
 }
+
+#[test]
+fn only_a_lane_that_waits_for_slack_or_for_a_brake_needs_a_timer() {
+    for (class, bottleneck, needs_timer) in [
+        (Class::Elastic, None, true),
+        (Class::Client, Some(Bottleneck::Index), true),
+        (Class::Client, Some(Bottleneck::Checkpoint), false),
+        (Class::Owed, Some(Bottleneck::Follower), false),
+    ] {
+        let mut controller = Controller::default();
+        let entry = Entry { since: Nanos(0), unstarted: None, resumed: None, request: () };
+        controller.push(Lane { tenant: Tenant(1), class }, entry, bottleneck);
+        assert_eq!(controller.needs_timer(), needs_timer, "{class:?}, {bottleneck:?}");
+    }
+}
