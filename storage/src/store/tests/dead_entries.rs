@@ -1,16 +1,13 @@
 //! A store whose tree has dead entries: power cuts, digests, snapshots, the scrubber, the page mover, a drop and a
 //! full disk.
 
+use super::patches::short_key;
 use super::three::contents_digest;
 use super::*;
 use crate::testing::seeds;
 use crate::tree::verify::verify;
 
 const ITEMS: usize = 900;
-
-fn short_key(number: usize) -> [u8; 8] {
-    (usize::MAX / 2 + number).to_be_bytes()
-}
 
 pub(super) fn dead_entries(rig: &mut Rig, group: u64) -> u64 {
     let tree = rig.store.groups.get(rig.ordinal(group)).checkpoint_tree;

@@ -5,7 +5,7 @@ use crate::tree::verify::verify;
 
 const ITEMS: usize = 1_500;
 
-fn short_key(number: usize) -> [u8; 8] {
+pub(super) fn short_key(number: usize) -> [u8; 8] {
     (usize::MAX / 2 + number).to_be_bytes()
 }
 
