@@ -36,7 +36,7 @@ class Node:
             f'insecure = true\npin_cores = false\nscratch = "{directory}"\nscratch_bytes = "256MiB"\n[cluster]\npeer = "{free_address()}"\naz = {zone}\n'
             f'[archive]\nurl = "s3://archive/a"\nendpoint = "{s3.url}"\nallowed_buckets = ["s3://files"]\nverify_seconds = 86400\n'
         )
-        self.total_mib = int(re.search(r"(\d+) MiB with the router", forebay("check", "--config", self.file).stdout)[1])
+        self.total_mib = int(re.search(r"total memory +(\d+) MiB", forebay("check", "--config", self.file).stdout)[1])
         self.start()
 
     def start(self) -> None:
