@@ -636,7 +636,8 @@ impl Placement {
             && configuration.votes() == 1
         {
             self.set_spare(id, None);
-            let order = match self.fits_beside(peer, &left) && !self.is_dead(peer) {
+            let fits = self.fits_beside(peer, &left, self.zone_rule_of(id));
+            let order = match fits && !self.is_dead(peer) {
                 true => MemberStep::Add { group: id, slot, member, peer, az },
                 false => MemberStep::Remove { group: id, slot, member },
             };
@@ -700,7 +701,9 @@ impl Placement {
 
     /// Whether the shard `peer` can take a new member of the group. `left` has the voters that remain in the group.
     fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
-        self.is_working(peer) && !self.is_occupied(group, peer) && self.fits_beside(peer, left)
+        self.is_working(peer)
+            && !self.is_occupied(group, peer)
+            && self.fits_beside(peer, left, self.zone_rule_of(group))
     }
 
     fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {

@@ -139,7 +139,7 @@ impl Balance {
         if others.len() < MEMBERS_WANTED {
             return Err(Refusal::Nodes { left: others.len() });
         }
-        let rule = self.zone_rule_without(Some(place));
+        let rule = self.zone_rule_without(&[place]);
         let zones: BTreeSet<Az> = others.iter().map(|at| self.nodes[*at].az).collect();
         let own = self.nodes[place].az;
         if zones.len().saturating_mul(rule.voters_max()) < MEMBERS_WANTED && !zones.contains(&own) {

@@ -71,7 +71,7 @@ impl Balance {
     }
 
     pub(super) fn update_zone_rule(&mut self, has_new_zones: bool) {
-        let rule = self.zone_rule_without(None);
+        let rule = self.zone_rule_without(&[]);
         let before = std::mem::replace(&mut self.zone_rule, rule);
         if has_new_zones || (before == ZoneRule::Any) != (rule == ZoneRule::Any) {
             let crowded = self.groups.iter().filter(|(_, it)| self.beside_another(it).is_some());
@@ -79,21 +79,21 @@ impl Balance {
         }
     }
 
-    /// The zone rule that would apply if the node with the index `drained` were drained too.
-    pub(super) fn zone_rule_without(&self, drained: Option<usize>) -> ZoneRule {
+    /// The zone rule that would apply if the nodes with the indexes in `excluded` were unusable too.
+    pub(crate) fn zone_rule_without(&self, excluded: &[usize]) -> ZoneRule {
         if self.zones < MEMBERS_WANTED && !self.zone_facts.spreads {
             ZoneRule::Any
-        } else if self.zone_facts.may_share && self.usable_zones(drained).len() < MEMBERS_WANTED {
+        } else if self.zone_facts.may_share && self.usable_zones(excluded).len() < MEMBERS_WANTED {
             ZoneRule::Pairs
         } else {
             ZoneRule::Distinct
         }
     }
 
-    fn usable_zones(&self, drained: Option<usize>) -> BTreeSet<Az> {
+    fn usable_zones(&self, excluded: &[usize]) -> BTreeSet<Az> {
         let usable = self.nodes.iter().enumerate().filter(|(place, node)| {
             let is_lost = self.zone_facts.lost_nodes.contains(place);
-            node.exists && !node.drains && drained != Some(*place) && !is_lost
+            node.exists && !node.drains && !excluded.contains(place) && !is_lost
         });
         usable.map(|(_, node)| node.az).collect()
     }
@@ -101,7 +101,7 @@ impl Balance {
     /// The zones in which every node is draining, or has been unusable for longer than the delay before its replicas
     /// are rebuilt (`rebuild_after_seconds`).
     pub fn lost_zones(&self) -> BTreeSet<Az> {
-        let usable = self.usable_zones(None);
+        let usable = self.usable_zones(&[]);
         let listed = self.nodes.iter().filter(|node| node.exists).map(|node| node.az);
         listed.filter(|az| !usable.contains(az)).collect()
     }

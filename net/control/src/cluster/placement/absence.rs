@@ -163,7 +163,7 @@ impl Placement {
         configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
             let storage = storage_replicas(configuration);
             storage.len() == MEMBERS_WANTED - 1
-                && self.fits_beside(member.peer, &storage)
+                && self.fits_beside(member.peer, &storage, self.balance.zone_rule())
                 && !self.would_be_third_in_zone(configuration, member)
         }
     }

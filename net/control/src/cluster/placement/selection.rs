@@ -59,7 +59,8 @@ impl Placement {
         limits_space: bool,
     ) -> Option<(Peer, Az)> {
         let is_shared = |az: Az| left.iter().any(|member| member.az == az);
-        let is_pair = |az: Az| self.balance.zone_rule() == ZoneRule::Pairs && is_shared(az);
+        let rule = self.zone_rule_of(id);
+        let is_pair = |az: Az| rule == ZoneRule::Pairs && is_shared(az);
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
         let replaces_stalled = self.replaces_stalled(id, dead);
         let shard_on = |place: usize| {
@@ -69,7 +70,7 @@ impl Placement {
             let is_limited = limits_space
                 && id != GroupId::SYSTEM
                 && (replaces_stalled || is_pair(self.nodes[place].az));
-            if is_limited && self.awaits_sizes() {
+            if is_limited && !self.knows_sizes() {
                 return None;
             }
             let limit = is_limited.then(|| self.balance.space_within_limit(place, id));

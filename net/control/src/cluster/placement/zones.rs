@@ -13,7 +13,7 @@
 //! While fewer than three zones are usable, a new voter may share its zone with one other voter of its group
 //! ([`ZoneRule::Pairs`]). In the diagram, A' is such a voter in the zone of A. Replacements, drains and new tables all
 //! follow that rule. When a third zone is usable again, [`balance`](crate::cluster::balance) spreads the groups over
-//! three zones.
+//! three zones. A single group can have fewer usable zones than the cluster: see [`Placement::zone_rule_of`].
 //!
 //! The system group does not store which nodes are lost, or how long they have been absent. Instead, every shard
 //! measures how long its peers have been absent. So the system group's next leader continues a running delay from its
@@ -170,6 +170,18 @@ impl Placement {
         }
     }
 
+    /// The zone rule for the group's next voter. A shard keeps a removed member's data until the group has three
+    /// storage replicas again, and declines a new member meanwhile. A group with fewer would wait for that shard
+    /// forever, so the shard's node counts as unusable for that group.
+    pub(super) fn zone_rule_of(&self, group: GroupId) -> ZoneRule {
+        let declined = self.occupied.iter().filter(|(id, _, _)| *id == group);
+        let nodes = Vec::from_iter(declined.map(|(_, peer, _)| node_of(*peer)));
+        if nodes.is_empty() || !self.lacking.contains(&group) {
+            return self.balance.zone_rule();
+        }
+        self.balance.zone_rule_without(&nodes)
+    }
+
     /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk currently applies to any new
     /// members. It applies while two voters of a group may share a zone. It also applies while some shard's disk is
     /// full or hangs.
@@ -181,7 +193,11 @@ impl Placement {
     /// leader is new, and may not have all reports yet. Checking the limit needs each disk's free space, and the sizes
     /// of the groups that are waiting to be copied to that disk.
     pub(super) fn awaits_sizes(&self) -> bool {
-        self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
+        self.limits_space() && !self.knows_sizes()
+    }
+
+    pub(super) fn knows_sizes(&self) -> bool {
+        self.zones.observed_nanos >= SIZES_KNOWN_NANOS
     }
 
     /// Whether giving this learner a vote would give the group a third voter in the learner's zone. Three voters in one
@@ -215,11 +231,11 @@ impl Placement {
     }
 
     /// Whether a new member on the shard `peer` may join `members`. None of `members` may be on the node of `peer`. The
-    /// zone of `peer` must also have fewer of them than a group may currently have in one zone.
-    pub(super) fn fits_beside(&self, peer: Peer, members: &[Member]) -> bool {
+    /// zone of `peer` must also have fewer of them than `rule` allows.
+    pub(super) fn fits_beside(&self, peer: Peer, members: &[Member], rule: ZoneRule) -> bool {
         let node = node_of(peer);
         let is_near = |member: &&Member| self.nodes.get(node).is_some_and(|it| it.az == member.az);
         members.iter().all(|member| node_of(member.peer) != node)
-            && members.iter().filter(is_near).count() < self.balance.zone_rule().voters_max()
+            && members.iter().filter(is_near).count() < rule.voters_max()
     }
 }

@@ -104,6 +104,41 @@ fn groups_share_a_zone_once_another_was_down_for_the_delay_and_move_back_when_it
     assert_eq!(world.placement.balance.groups_sharing_zone(), 0);
 }
 
+/// Two groups in zones 1 to 3, and a spare node in zone 1. Node 2 has died and returned. The second group has removed
+/// its member there, and has not added the replacement.
+fn after_interrupted_replacement(free_gib: u64) -> World {
+    let mut world = World::in_zones(1, &[1, 2, 3, 1], 2);
+    world.placement.absences.rebuild_after_nanos = None;
+    world.kill(2);
+    while world.groups[&GroupId(1)].at.configuration.votes() == 3 {
+        world.step();
+    }
+    world.down[2] = None;
+    world.change_system_leader();
+    world.report_disks(free_gib);
+    world
+}
+
+#[test]
+fn a_group_shares_a_zone_while_the_only_node_of_its_third_zone_keeps_a_removed_replica() {
+    let mut world = after_interrupted_replacement(90);
+    world.pass_with(60, 2);
+    assert!(world.is_whole_with(1));
+}
+
+#[test]
+fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones() {
+    let votes = |world: &World| world.groups[&GroupId(1)].at.configuration.votes();
+    let mut world = after_interrupted_replacement(29);
+    world.pass_with(60, 2);
+    assert_eq!(votes(&world), 2);
+
+    let mut world = after_interrupted_replacement(90);
+    world.placement.set_shares_zones(false);
+    world.pass_with(60, 2);
+    assert_eq!(votes(&world), 2);
+}
+
 #[test]
 fn a_new_planner_ends_a_move_with_one_leader_transfer_whichever_member_leads() {
     for (groups, leader) in (1..=8).flat_map(|groups| (0..4).map(move |it| (groups, it))) {
@@ -343,7 +378,8 @@ fn groups_end_in_three_zones_and_never_have_three_voters_in_one_whatever_fails_o
                 7 => world.change_system_leader(),
                 _ => {}
             }
-            world.placement.absences.rebuild_after_nanos = Some(seed % 20 * Nanos::PER_SECOND);
+            world.placement.absences.rebuild_after_nanos =
+                (seed % 4 > 0).then_some(seed % 20 * Nanos::PER_SECOND);
             world.pass_with(1, 2);
             shared += world.placement.balance.groups_sharing_zone();
         }
