@@ -84,8 +84,8 @@ fn check(args: &Args, connection: &Connection) -> Result<(), Failure> {
         lines.push(format!("and {}", counted(more, "more reason")));
     }
     let message = format!(
-        "{} cannot stop now:\n  {}\nStart the nodes that are down, wait for the rebuilds in `forebay admin groups`, \
-         or name fewer nodes.",
+        "{} cannot stop now:\n  {}\nStart the nodes that are down, check `forebay admin nodes` for stalled ones, \
+         wait for the rebuilds in `forebay admin groups`, or name fewer nodes.",
         args.nodes.join(", "),
         lines.join("\n  ")
     );

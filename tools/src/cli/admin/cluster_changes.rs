@@ -59,10 +59,10 @@ pub(super) fn request_change(
                 }
                 if found.knows < ClusterVersion::NEWEST {
                     let message = format!(
-                        "{leader} leads the system group, but its older binary does not support \
-                         this command; nothing was changed. Upgrade that node, or transfer \
-                         leadership to an upgraded one (`forebay admin move-leader {cluster} \
-                         --group 0 --to SHARD`), and repeat this command"
+                        "{leader} leads the system group, and runs an older binary; nothing was \
+                         changed. Upgrade the nodes that `forebay admin nodes` shows with a version \
+                         below {}, and repeat this command",
+                        ClusterVersion::NEWEST
                     );
                     return Err(Failure::new(Exit::Usage, message));
                 }

@@ -70,7 +70,7 @@ fn history(seed: u64) -> Vec<String> {
             setup.write_for(20_000).await;
             let (time, expired) = (setup.settle().await, setup.paths("/expired/"));
             if let Err(error) = setup.restore_by_ranges(time).await {
-                // It takes no pin, so a newer snapshot may replace its own.
+                // This restore pins no snapshot, so retention may delete the one that it reads.
                 assert!(expired != setup.paths("/expired/"), "{error}");
                 setup.restore_by_ranges(setup.settle().await).await.unwrap();
             }
@@ -132,7 +132,7 @@ async fn check_ranges(setup: &Setup) {
     loop {
         setup.world.pause(500).await;
         let time = setup.world.now_micros() - setup.world.below(3_000_000);
-        // It takes no pin, so a newer snapshot may replace its own.
+        // This restore pins no snapshot, so retention may delete the one that it reads.
         let expired = setup.paths("/expired/");
         match setup.restore_by_ranges(time).await {
             Ok(()) | Err(Error::NotRestorable { .. }) => {}
