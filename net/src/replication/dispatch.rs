@@ -96,10 +96,17 @@ impl Sink for Arrival<'_> {
         }
         ignored.look_at(liveness, from, message);
         liveness.receive(from, message, self.now, pair_effects);
+        if matches!(message, PairMessage::Ack { .. })
+            && liveness.granted(from).is_some_and(|(_, until)| until <= self.now)
+        {
+            self.members.late_ack_at.insert(from, self.now);
+        }
     }
 
     fn caught_up(&mut self, from: Peer, echo: Nanos) {
-        self.members.caught_up_at.insert(from, echo);
+        if self.members.late_ack_at.get(&from).is_none_or(|late_at| *late_at < echo) {
+            self.members.caught_up_at.insert(from, echo);
+        }
     }
 
     fn group(&mut self, from: Peer, message: &GroupMessage<'_>) {

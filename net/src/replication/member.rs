@@ -167,6 +167,9 @@ pub struct Members {
     /// heartbeat for which this holds: all Paxos messages that the peer had queued when it acknowledged the heartbeat
     /// have arrived on this shard.
     pub(super) caught_up_at: BTreeMap<Peer, Nanos>,
+    /// For each peer, when an acknowledgement last arrived after the lease that it grants. Earlier heartbeats do not
+    /// count for `caught_up_at` ([`super::staleness`]).
+    pub(super) late_ack_at: BTreeMap<Peer, Nanos>,
     /// The peers with full disks.
     pub full_disks: FullDisks,
     /// The shards that routers cannot reach.
@@ -234,6 +237,7 @@ impl Members {
             conditions: Conditions::default(),
             round_trips: RoundTrips::default(),
             caught_up_at: BTreeMap::new(),
+            late_ack_at: BTreeMap::new(),
             full_disks: FullDisks::default(),
             reachability: Reachability::default(),
             persisted: VecDeque::new(),

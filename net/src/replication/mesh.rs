@@ -155,6 +155,7 @@ impl Mesh {
             self.links.remove_peer(peer, now);
             members.liveness.remove_peer(peer);
             members.caught_up_at.remove(&peer);
+            members.late_ack_at.remove(&peer);
             self.kept_until.remove(&peer);
             self.roster.forget(peer);
         }

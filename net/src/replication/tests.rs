@@ -12,6 +12,7 @@ mod rebuild;
 mod risks;
 mod snapshot;
 mod split;
+mod staleness;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
