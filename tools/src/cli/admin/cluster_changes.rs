@@ -39,6 +39,25 @@ pub(super) fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&To
     node.topology.as_ref().ok_or_else(none)
 }
 
+/// The error for a command that the system group's leader must not receive, because its binary is older.
+fn old_leader(cluster: SocketAddr, leader: SocketAddr, command: &AdminCommand) -> Failure {
+    let advice = match command {
+        AdminCommand::FinishUpgrade | AdminCommand::Leadership(_) => format!(
+            "Upgrade the nodes that `forebay admin nodes` shows with a version below {}",
+            ClusterVersion::NEWEST
+        ),
+        _ => format!(
+            "Upgrade that node, or transfer leadership to an upgraded one (`forebay admin \
+             move-leader {cluster} --group 0 --to SHARD`)"
+        ),
+    };
+    let message = format!(
+        "{leader} leads the system group, and runs an older binary; nothing was changed. {advice}, \
+         and repeat this command"
+    );
+    Failure::new(Exit::Usage, message)
+}
+
 /// Sends the command to the leader until its node list satisfies `is_done`. Returns that list, and
 /// whether this call changed anything.
 pub(super) fn request_change(
@@ -58,13 +77,7 @@ pub(super) fn request_change(
                     return Ok((list.clone(), begun));
                 }
                 if found.knows < ClusterVersion::NEWEST {
-                    let message = format!(
-                        "{leader} leads the system group, and runs an older binary; nothing was \
-                         changed. Upgrade the nodes that `forebay admin nodes` shows with a version \
-                         below {}, and repeat this command",
-                        ClusterVersion::NEWEST
-                    );
-                    return Err(Failure::new(Exit::Usage, message));
+                    return Err(old_leader(cluster, leader, command));
                 }
                 match try_ask(leader, command) {
                     Ok(AdminAnswer::Accepted) => {
