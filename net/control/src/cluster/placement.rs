@@ -68,7 +68,7 @@ use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use super::balance::Balance;
+use super::balance::{Balance, ZoneRule};
 use crate::cluster::nodes::topology::{Topology, TopologyNode, node_of, peer_of};
 use after_split::SplitTransfers;
 pub(crate) use leading_zones::LeadingZones;
@@ -466,6 +466,7 @@ impl Placement {
         let Some(spare) = &mut group.spare else { return };
         if (spare.member, spare.peer) == (member, from) {
             spare.created = true;
+            self.zones.declined.remove(&(id, from));
             group.retry_at = Nanos(0);
             self.unchecked.insert(id);
         }
@@ -476,6 +477,7 @@ impl Placement {
     pub fn occupied(&mut self, group: GroupId, from: Peer, now: Nanos) {
         self.occupied.retain(|(id, peer, _)| (*id, *peer) != (group, from));
         self.occupied.push((group, from, now + OCCUPIED_NANOS));
+        self.zones.declined.insert((group, from));
         self.balance.postpone(group, now + OCCUPIED_NANOS);
         let Some(known) = self.groups.get(&group) else { return };
         let spare = known.spare.filter(|spare| spare.peer != from);
@@ -515,6 +517,7 @@ impl Placement {
         self.check_liveness(now, see);
         self.expire_maintenance(now);
         self.occupied.retain(|(_, _, until)| now < *until);
+        self.zones.declined.retain(|(group, _)| self.lacking.contains(group));
         if let Some(from) = self.all_from.take() {
             let mut all = self.groups.range(from..).map(|(id, _)| *id);
             self.unchecked.extend(all.by_ref().take(GROUPS_A_STEP));
@@ -630,14 +633,14 @@ impl Placement {
                 self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
             return after_demotion.unwrap_or_else(|| self.next_of_complete(id, &left));
         }
+        let rule = self.zone_rule_of(id);
         // If a group with a single voter already has a learner, do not add another one. Give the learner a vote, or
         // remove it if its shard is dead or breaks the rules for nodes and zones.
         if let Some(Member { id: member, peer, az, .. }) = learner
             && configuration.votes() == 1
         {
             self.set_spare(id, None);
-            let fits = self.fits_beside(peer, &left, self.zone_rule_of(id));
-            let order = match fits && !self.is_dead(peer) {
+            let order = match self.fits_beside(peer, &left, rule) && !self.is_dead(peer) {
                 true => MemberStep::Add { group: id, slot, member, peer, az },
                 false => MemberStep::Remove { group: id, slot, member },
             };
@@ -646,7 +649,7 @@ impl Placement {
         // If the group has a reachable learner on a suitable node and in a suitable zone, use that learner as the
         // replacement, instead of creating a new member.
         let learner = learner.filter(|learner| !absence::misses(&report, |it| it.id == learner.id));
-        let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));
+        let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left, rule));
         if let Some(Member { id: member, peer, az, .. }) = learner
             && left.len() < MEMBERS_WANTED
         {
@@ -658,7 +661,7 @@ impl Placement {
             return Next::Order(leader, order, RETRY_NANOS);
         }
         if left.len() < MEMBERS_WANTED {
-            let spare = group.spare.filter(|spare| self.is_free(id, spare.peer, &left));
+            let spare = group.spare.filter(|spare| self.is_free(id, spare.peer, &left, rule));
             let spare = spare.map(|spare| Spare { moves: false, ..spare });
             let may_begin = self.with_spare.len() < REPLACED_AT_ONCE || group.spare.is_some();
             let spare = spare.or_else(|| {
@@ -668,12 +671,11 @@ impl Placement {
             });
             self.set_spare(id, spare);
             let Some(Spare { member, peer, az, created, .. }) = spare else {
-                let waits = !may_begin
-                    || self.awaits_sizes()
-                    || self.occupied.iter().any(|(group, _, _)| *group == id);
-                if !waits && self.lacks_only_space(id, dead, &left) {
+                let is_postponed = !may_begin || self.awaits_sizes(id);
+                if !is_postponed && self.lacks_only_space(id, dead, &left) {
                     self.zones.short_of_space.insert(id);
                 }
+                let waits = is_postponed || self.occupied.iter().any(|(group, _, _)| *group == id);
                 let otherwise = if waits { Next::Wait } else { Next::Nothing };
                 return self.copy_without_spare(&left).unwrap_or(otherwise);
             };
@@ -700,10 +702,10 @@ impl Placement {
     }
 
     /// Whether the shard `peer` can take a new member of the group. `left` has the voters that remain in the group.
-    fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
+    fn is_free(&self, group: GroupId, peer: Peer, left: &[Member], rule: ZoneRule) -> bool {
         self.is_working(peer)
             && !self.is_occupied(group, peer)
-            && self.fits_beside(peer, left, self.zone_rule_of(group))
+            && self.fits_beside(peer, left, rule)
     }
 
     fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {

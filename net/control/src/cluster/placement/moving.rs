@@ -179,7 +179,7 @@ impl Placement {
         let is_alive = |it: &Member| self.is_working(it.peer);
         let alive = Vec::from_iter(configuration.voters().copied().filter(is_alive));
         let has_destination = spare.is_some()
-            || self.awaits_sizes()
+            || self.awaits_sizes(id)
             || alive.iter().any(|it| it.role == MemberRole::Log)
             || self.choose(id, None, &alive).is_some();
         !configuration.has_quorum(is_alive)

@@ -48,7 +48,7 @@ impl Placement {
         dead: Option<Member>,
         left: &[Member],
     ) -> bool {
-        self.limits_space() && self.choose_with(id, dead, left, false).is_some()
+        self.limits_space(id) && self.choose_with(id, dead, left, false).is_some()
     }
 
     fn choose_with(
@@ -70,7 +70,7 @@ impl Placement {
             let is_limited = limits_space
                 && id != GroupId::SYSTEM
                 && (replaces_stalled || is_pair(self.nodes[place].az));
-            if is_limited && !self.knows_sizes() {
+            if is_limited && self.awaits_sizes(id) {
                 return None;
             }
             let limit = is_limited.then(|| self.balance.space_within_limit(place, id));
@@ -102,7 +102,7 @@ impl Placement {
         };
         let nodes = self.nodes.iter().enumerate();
         let candidates = nodes.filter_map(|(place, node)| Some((shard_on(place)?, node.az)));
-        candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)
+        candidates.filter(|(peer, _)| self.is_free(id, *peer, left, rule)).min_by_key(rank)
     }
 
     /// Whether a replacement that is placed on the dead member's node must use the dead member's shard, and no other

@@ -56,7 +56,7 @@ impl Placement {
         if !is_limited {
             return None;
         }
-        if self.awaits_sizes() {
+        if self.awaits_sizes(id) {
             return Some(Next::Wait);
         }
         if self.balance.has_space_for_queue(stand_in) {

@@ -63,6 +63,8 @@ pub(super) struct Zones {
     /// Groups that lack their third replica only because it would fill a disk beyond `FILL_PERCENT_MAX`.
     pub(super) short_of_space: BTreeSet<GroupId>,
     retry_at: Nanos,
+    /// For each group with fewer than three storage replicas, the shards that have declined to create a member of it.
+    pub(super) declined: BTreeSet<(GroupId, Peer)>,
 }
 
 /// Why lost replicas are not being rebuilt.
@@ -174,30 +176,26 @@ impl Placement {
     /// storage replicas again, and declines a new member meanwhile. A group with fewer would wait for that shard
     /// forever, so the shard's node counts as unusable for that group.
     pub(super) fn zone_rule_of(&self, group: GroupId) -> ZoneRule {
-        let declined = self.occupied.iter().filter(|(id, _, _)| *id == group);
-        let nodes = Vec::from_iter(declined.map(|(_, peer, _)| node_of(*peer)));
-        if nodes.is_empty() || !self.lacking.contains(&group) {
+        let declined = self.zones.declined.range((group, Peer(0))..=(group, Peer(u32::MAX)));
+        let nodes = Vec::from_iter(declined.map(|(_, peer)| node_of(*peer)));
+        if nodes.is_empty() {
             return self.balance.zone_rule();
         }
         self.balance.zone_rule_without(&nodes)
     }
 
-    /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk currently applies to any new
-    /// members. It applies while two voters of a group may share a zone. It also applies while some shard's disk is
+    /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk can apply to the group's new
+    /// member. It applies while two voters of the group may share a zone. It also applies while some shard's disk is
     /// full or hangs.
-    pub(super) fn limits_space(&self) -> bool {
-        self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
+    pub(super) fn limits_space(&self, group: GroupId) -> bool {
+        self.zone_rule_of(group) == ZoneRule::Pairs || !self.stalled.is_empty()
     }
 
-    /// Whether rebuilds that are subject to the limit on how full a disk may get must wait, because the system group's
+    /// Whether the group's rebuild must wait for the limit on how full a disk may get, because the system group's
     /// leader is new, and may not have all reports yet. Checking the limit needs each disk's free space, and the sizes
     /// of the groups that are waiting to be copied to that disk.
-    pub(super) fn awaits_sizes(&self) -> bool {
-        self.limits_space() && !self.knows_sizes()
-    }
-
-    pub(super) fn knows_sizes(&self) -> bool {
-        self.zones.observed_nanos >= SIZES_KNOWN_NANOS
+    pub(super) fn awaits_sizes(&self, group: GroupId) -> bool {
+        self.zones.observed_nanos < SIZES_KNOWN_NANOS && self.limits_space(group)
     }
 
     /// Whether giving this learner a vote would give the group a third voter in the learner's zone. Three voters in one

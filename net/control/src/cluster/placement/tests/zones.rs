@@ -4,6 +4,7 @@ use forebay_core::message::peer::GroupLoad;
 use forebay_core::testing::or_soak;
 
 use super::*;
+use crate::cluster::balance::ZoneRule;
 use crate::cluster::placement::zones::Obstacle;
 
 /// What `forebay generate cluster` makes of five servers. Node 2 is alone in its zone.
@@ -42,6 +43,19 @@ impl World {
             self.step();
             assert!(self.crowding().iter().all(|it| *it <= voters_max), "at {:?}", self.now);
         }
+    }
+
+    #[track_caller]
+    fn step_until(&mut self, is_so: impl Fn(&World) -> bool) {
+        let deadline = self.now + 60 * Nanos::PER_SECOND;
+        while !is_so(self) {
+            assert!(self.now < deadline, "{:?}", self.placement);
+            self.step();
+        }
+    }
+
+    fn votes(&self, group: GroupId) -> usize {
+        self.groups[&group].at.configuration.votes()
     }
 
     /// Whether every group has three working storage replicas, and this many in its fullest zone.
@@ -104,39 +118,54 @@ fn groups_share_a_zone_once_another_was_down_for_the_delay_and_move_back_when_it
     assert_eq!(world.placement.balance.groups_sharing_zone(), 0);
 }
 
-/// Two groups in zones 1 to 3, and a spare node in zone 1. Node 2 has died and returned. The second group has removed
-/// its member there, and has not added the replacement.
-fn after_interrupted_replacement(free_gib: u64) -> World {
+const INTERRUPTED: GroupId = GroupId(1);
+
+/// Two groups in zones 1 to 3, and a spare node in zone 1. Node 2 has died and returned. The group `INTERRUPTED` has
+/// removed its member there, and has not added the replacement. The system group's leader is new.
+fn after_interrupted_replacement() -> World {
     let mut world = World::in_zones(1, &[1, 2, 3, 1], 2);
     world.placement.absences.rebuild_after_nanos = None;
     world.kill(2);
-    while world.groups[&GroupId(1)].at.configuration.votes() == 3 {
-        world.step();
-    }
+    world.step_until(|it| it.votes(INTERRUPTED) == 2);
     world.down[2] = None;
     world.change_system_leader();
-    world.report_disks(free_gib);
     world
 }
 
 #[test]
 fn a_group_shares_a_zone_while_the_only_node_of_its_third_zone_keeps_a_removed_replica() {
-    let mut world = after_interrupted_replacement(90);
-    world.pass_with(60, 2);
-    assert!(world.is_whole_with(1));
+    let mut world = after_interrupted_replacement();
+    world.step_until(|it| it.votes(INTERRUPTED) == 3);
+    assert_eq!(world.crowding()[1], 2);
+    world.step_until(|it| it.is_whole_with(1));
 }
 
 #[test]
 fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones() {
-    let votes = |world: &World| world.groups[&GroupId(1)].at.configuration.votes();
-    let mut world = after_interrupted_replacement(29);
-    world.pass_with(60, 2);
-    assert_eq!(votes(&world), 2);
+    let mut world = after_interrupted_replacement();
+    world.pass_with(10, 2);
+    world.report_disks(29);
+    // A slow spare would be dropped if the group's rule changed whenever the shard is asked again.
+    for _ in 0..300 {
+        world.step();
+        assert_eq!(world.placement.zone_rule_of(INTERRUPTED), ZoneRule::Pairs);
+    }
+    world.step_until(|it| it.obstacle() == Some(Obstacle::Space(1)));
+    assert_eq!(world.votes(INTERRUPTED), 2);
 
-    let mut world = after_interrupted_replacement(90);
+    let mut world = after_interrupted_replacement();
     world.placement.set_shares_zones(false);
     world.pass_with(60, 2);
-    assert_eq!(votes(&world), 2);
+    assert_eq!(world.votes(INTERRUPTED), 2);
+}
+
+#[test]
+fn a_group_with_three_storage_replicas_shares_no_zone_for_a_shard_that_declines() {
+    let mut world = World::in_zones(1, &[1, 2, 3, 1], 1);
+    world.step();
+    world.placement.occupied(GroupId(0), super::super::peer_of(2, ShardId(0)), world.now);
+    world.kill(2);
+    world.pass_with(DELAY_SECONDS - 1, 1);
 }
 
 #[test]
@@ -379,7 +408,7 @@ fn groups_end_in_three_zones_and_never_have_three_voters_in_one_whatever_fails_o
                 _ => {}
             }
             world.placement.absences.rebuild_after_nanos =
-                (seed % 4 > 0).then_some(seed % 20 * Nanos::PER_SECOND);
+                (seed % 7 != 1).then_some(seed % 20 * Nanos::PER_SECOND);
             world.pass_with(1, 2);
             shared += world.placement.balance.groups_sharing_zone();
         }
