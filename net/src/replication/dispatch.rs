@@ -88,19 +88,18 @@ struct Arrival<'a> {
 
 impl Sink for Arrival<'_> {
     fn pair(&mut self, from: Peer, message: &PairMessage) {
-        let Members { liveness, pair_effects, ignored, round_trips, .. } = &mut *self.members;
+        let Members { liveness, pair_effects, ignored, round_trips, late_ack_at, .. } =
+            &mut *self.members;
         if let PairMessage::Ack { incarnation, echo, .. } = *message
             && incarnation == liveness.incarnation()
         {
             round_trips.record(liveness, from, echo, self.now);
+            if liveness.granted(from).is_some_and(|(_, until)| until <= self.now) {
+                late_ack_at.insert(from, self.now);
+            }
         }
         ignored.look_at(liveness, from, message);
         liveness.receive(from, message, self.now, pair_effects);
-        if matches!(message, PairMessage::Ack { .. })
-            && liveness.granted(from).is_some_and(|(_, until)| until <= self.now)
-        {
-            self.members.late_ack_at.insert(from, self.now);
-        }
     }
 
     fn caught_up(&mut self, from: Peer, echo: Nanos) {

@@ -167,7 +167,7 @@ pub struct Members {
     /// heartbeat for which this holds: all Paxos messages that the peer had queued when it acknowledged the heartbeat
     /// have arrived on this shard.
     pub(super) caught_up_at: BTreeMap<Peer, Nanos>,
-    /// For each peer, when an acknowledgement last arrived after the lease that it grants. Earlier heartbeats do not
+    /// For each peer, when an acknowledgement last arrived after its support had lapsed. Earlier heartbeats do not
     /// count for `caught_up_at` ([`super::staleness`]).
     pub(super) late_ack_at: BTreeMap<Peer, Nanos>,
     /// The peers with full disks.

@@ -22,8 +22,9 @@
 //! A leader may remove a member that it cannot reach, and then sends it nothing. So after any loss of contact,
 //! earlier announcements do not count, and the leader announces again (core's `paxos::replication`).
 //!
-//! A leader also pauses its announcements on a link whose round trip outlasts the lease, although its shard still
-//! acknowledges heartbeats. So a heartbeat counts only if it was sent after the last acknowledgement that was that late.
+//! A leader also pauses its announcements while the follower's support has lapsed, although its shard still acknowledges
+//! heartbeats. A slow or broken link lets the support lapse in both directions. So after a lapse of its own, the follower
+//! counts only heartbeats that it sent after the next acknowledgement.
 //!
 //! An acknowledgement may overtake the announcements that are queued on the link, so a heartbeat counts only once those
 //! have [arrived](crate::link::Sink::caught_up). The bound omits an announcement that is lost with its connection,

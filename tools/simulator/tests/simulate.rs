@@ -72,6 +72,12 @@ fn leaders_of_far_zones_never_overlap_and_settle_in_the_leading_zone() {
 }
 
 #[test]
+fn a_far_follower_does_not_understate_its_age_after_a_reconnection() {
+    // A stopped node's connection is closed. Its support has lapsed by then, but the leader's longer one has not.
+    clean(&Options { far_zones: true, ..Options::new(308_898_400_000_088, 3) });
+}
+
+#[test]
 fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
     // Seed 1 loses a zone. Only some runs refill a range from the archive.
     clean_until((2, 40), [4, 1, 0, 2, 3].into_iter().chain(5..40).map(runs::losses), |all| {

@@ -5,7 +5,7 @@ use super::*;
 const MILLI: u64 = Nanos::PER_MILLI;
 
 #[test]
-fn a_follower_does_not_understate_its_age_while_its_link_is_slower_than_the_lease() {
+fn a_follower_does_not_understate_its_age_while_a_slow_link_lets_leases_lapse() {
     let mut world = World::new([MemberRole::Storage; NODES], 1);
     let leader = world.await_leader(false);
     let follower = (leader + 1) % NODES;
