@@ -34,14 +34,17 @@ use super::{SECOND_TABLE, Shared};
 const BEAT_MICROS: u64 = INSPECT_NANOS / 1_000;
 /// They begin up to this long before the world's inspection, so that its splits meet locks.
 const LEAD_MICROS: u64 = 10_000;
-/// A coordinator's own timeout.
-pub(super) const TIMEOUT_MICROS: u64 = 1_500_000;
 /// A client begins no request later than this after its first with the token.
 pub(super) const RETRIES_MICROS: u64 = 3_000_000;
 /// Long enough for recovery to take over.
 const PAUSE_MICROS_MAX: u64 = 2_500_000;
 /// Shards reject an attempt from a clock that is so far behind.
 const WRONG_CLOCK_MICROS: u64 = 40_000_000;
+
+/// A coordinator's own timeout. Between far zones, each step takes a round trip to a leader and one to its quorum.
+pub(super) fn timeout_micros(round_trip_nanos: u64) -> u64 {
+    1_500_000 + 10 * round_trip_nanos / 1_000
+}
 
 /// One client's transactions and plain requests.
 pub(super) struct Client(pub(super) Rc<Connection>);
@@ -336,7 +339,7 @@ impl Client {
             home_table,
             now_micros: host.now_micros() - behind_micros,
             random: host.random(),
-            timeout_micros: TIMEOUT_MICROS,
+            timeout_micros: timeout_micros(self.shared().round_trip_nanos),
         };
         let has_claims = self.shared().has_claims;
         let must_claim = shared_token.is_some() || principal.is_some();

@@ -20,7 +20,7 @@ use super::super::process::{Host, Response};
 use super::super::roles;
 use super::Shared;
 
-/// How long one request may take.
+/// How long one request may take, besides the round trips between far zones.
 const PATIENCE_NANOS: u64 = 700 * Nanos::PER_MILLI;
 /// How long a client avoids a server that was silent.
 const REST: Duration = Duration::from_secs(1);
@@ -101,7 +101,7 @@ impl Connection {
         let mut attempt = Attempt::new(
             request,
             Policy::default(),
-            now() + PATIENCE_NANOS,
+            now() + PATIENCE_NANOS + 4 * host.shared.borrow().round_trip_nanos,
             host.random() as usize,
         );
         let mut failure = Failure::new(ErrorCode::NotLeader, "no server is reachable");

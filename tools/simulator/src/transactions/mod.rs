@@ -41,6 +41,7 @@ use forebay_storage::sim_disk::SimRandom;
 use forebay_storage::store::ChosenEntry;
 
 use super::checks::{LIVENESS_NANOS, SETUP_NANOS_MAX};
+use super::far_zones::FarZones;
 use super::process::{Direct, Host, Process, unix_micros};
 use super::world::World;
 use super::{FailureKind, Options, between, mixed};
@@ -58,14 +59,10 @@ pub(super) const TABLES: [&str; 2] = [SECOND_TABLE, HOME_TABLE];
 /// Processes of clients. In runs with routers, the first uses them.
 pub(super) const PROCESSES: usize = 2;
 const CLIENTS_PER_PROCESS: usize = 4;
-/// Longer than a late Decide of a client's last retry can commit: shards accept an attempt for 30 s.
-const RECEIPT_MICROS: u64 = client::RETRIES_MICROS + client::TIMEOUT_MICROS + 33_000_000;
-/// Without retries, a receipt only has to outlive its coordinator's timeout.
-const SHORT_RECEIPT_MICROS: u64 = 2 * client::TIMEOUT_MICROS;
+/// Longer than a late Decide can commit after its coordinator's timeout: shards accept an attempt for 30 s.
+const LATE_DECIDE_MICROS: u64 = 33_000_000;
 /// How long Commits are lost.
 const LOSS_NANOS: u64 = 7 * SECOND;
-/// No request is under way later than this after the clients have stopped.
-const QUIET_NANOS: u64 = 3 * SECOND;
 
 /// The transactions of a run, in numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,6 +100,8 @@ struct Shared {
     shards: Vec<Vec<SocketAddr>>,
     /// The main table and the [`TABLES`], as they were created.
     tables: [Option<TableDescription>; 3],
+    /// The longest round trip between zones; 0 if they are near.
+    round_trip_nanos: u64,
     has_faults: bool,
     has_retries: bool,
     has_claims: bool,
@@ -195,16 +194,26 @@ impl Transacting {
         let mut random = SimRandom::new(mixed(options.seed, 900));
         let has_retries = options.seed % 4 != 3;
         let from = between(&mut random, 3 * SECOND, options.nanos / 2);
+        let round_trip_nanos =
+            if options.far_zones { FarZones::round_trip_nanos(options) } else { 0 };
+        let timeout_micros = client::timeout_micros(round_trip_nanos);
         let (receipt_micros, loss) = match has_retries {
-            true => (RECEIPT_MICROS, 0..0),
-            false => (SHORT_RECEIPT_MICROS, from..from + LOSS_NANOS),
+            true => (client::RETRIES_MICROS + timeout_micros + LATE_DECIDE_MICROS, 0..0),
+            // Without retries, a receipt only has to outlive its coordinator's timeout.
+            false => (2 * timeout_micros, from..from + LOSS_NANOS),
         };
         let has_claims = !options.seed.is_multiple_of(4);
         let shares_tokens = has_claims && !crate::upgrade::starts_at_version_12(options);
         let has_principals =
             matches!(options.seed % 8, 5 | 6) && crate::upgrade::Upgrade::draw(options).is_none();
-        let shared =
-            Shared { has_retries, has_claims, shares_tokens, has_principals, ..Shared::default() };
+        let shared = Shared {
+            round_trip_nanos,
+            has_retries,
+            has_claims,
+            shares_tokens,
+            has_principals,
+            ..Shared::default()
+        };
         let shared = Rc::new(RefCell::new(shared));
         let has_routers = options.routers;
         Transacting { shared, random, has_routers, receipt_micros, loss, is_settled: false }
@@ -279,7 +288,9 @@ impl World {
             self.stats.transactions = Transactions { expired_receipts, ..shared.counts };
             (shared.history.oldest_attempt(), shared.violation.take(), shared.is_live)
         };
-        let is_quiet = self.now >= self.options.nanos + QUIET_NANOS;
+        // No request is under way later than two timeouts after the clients have stopped.
+        let timeout_micros = client::timeout_micros(transacting.shared.borrow().round_trip_nanos);
+        let is_quiet = self.now >= self.options.nanos + 2 * timeout_micros * Nanos::PER_MICRO;
         transacting.is_settled |= is_quiet && oldest.is_none();
         let is_settled = transacting.is_settled;
         // Recoveries never stop deleting receipts, and the replicas are to be compared at rest.
