@@ -466,7 +466,7 @@ impl Placement {
         let Some(spare) = &mut group.spare else { return };
         if (spare.member, spare.peer) == (member, from) {
             spare.created = true;
-            self.zones.declined.remove(&(id, from));
+            self.zones.declined.retain(|(group, at)| (*group, node_of(*at)) != (id, node_of(from)));
             group.retry_at = Nanos(0);
             self.unchecked.insert(id);
         }
@@ -517,7 +517,10 @@ impl Placement {
         self.check_liveness(now, see);
         self.expire_maintenance(now);
         self.occupied.retain(|(_, _, until)| now < *until);
-        self.zones.declined.retain(|(group, _)| self.lacking.contains(group));
+        // A shard without a drive declines too, but its zone counts as lost only after the rebuild delay.
+        self.zones.declined.retain(|(group, peer)| {
+            self.lacking.contains(group) && !self.absences.is_driveless(*peer)
+        });
         if let Some(from) = self.all_from.take() {
             let mut all = self.groups.range(from..).map(|(id, _)| *id);
             self.unchecked.extend(all.by_ref().take(GROUPS_A_STEP));

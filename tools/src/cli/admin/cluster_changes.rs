@@ -48,7 +48,7 @@ fn old_leader(cluster: SocketAddr, leader: SocketAddr, command: &AdminCommand) -
         ),
         _ => format!(
             "Upgrade that node, or transfer leadership to an upgraded one (`forebay admin \
-             move-leader {cluster} --group 0 --to SHARD`)"
+             move-leader --node {cluster} --group 0 --to SHARD`)"
         ),
     };
     let message = format!(

@@ -160,6 +160,17 @@ fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones(
 }
 
 #[test]
+fn a_shard_that_declined_and_then_reports_no_drive_lets_no_group_share_a_zone_before_the_delay() {
+    let (mut world, peer) = (after_interrupted_replacement(), super::super::peer_of(2, ShardId(0)));
+    world.step_until(|it| it.placement.zone_rule_of(INTERRUPTED) == ZoneRule::Pairs);
+    for _ in 0..DELAY_SECONDS - 1 {
+        world.placement.absences.note_driveless(peer, world.now);
+        world.pass_with(1, 2);
+    }
+    assert_eq!(world.votes(INTERRUPTED), 2);
+}
+
+#[test]
 fn a_group_with_three_storage_replicas_shares_no_zone_for_a_shard_that_declines() {
     let mut world = World::in_zones(1, &[1, 2, 3, 1], 1);
     world.step();
