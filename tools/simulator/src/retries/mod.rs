@@ -172,9 +172,10 @@ impl Retrying {
         let Some(retried_at) = write.retried_at else { return false };
         let applied_at = write.effects.values().copied().max().unwrap_or(0);
         let until = applied_at.max(write.ended_at) + INSPECT_NANOS;
-        let has_key = |it: &Window| match &it.range {
-            Some(range) => range.contains(&write.encoded_key),
-            None => write.effects.keys().any(|(group, _)| *group == it.group),
+        // A split may move the key out of the executing group before that group's leader is next looked at.
+        let has_key = |it: &Window| {
+            write.effects.keys().any(|(group, _)| *group == it.group)
+                || it.range.as_ref().is_some_and(|range| range.contains(&write.encoded_key))
         };
         let is_forgotten = write.began_at <= self.unstamped_until
             || self
