@@ -50,6 +50,8 @@ pub(super) struct Zones {
     is_sharing_enabled: bool,
     /// Whether the cluster version allows two voters of a group to share a zone.
     is_sharing_supported: bool,
+    /// Whether the cluster version allows a single group to share a zone because of the shards in `declined`.
+    is_sharing_by_group_supported: bool,
     /// Whether zones restrict where a group's voters may be. See [`Topology::spreads_over_zones`].
     spreads: bool,
     lost_nodes: BTreeSet<usize>,
@@ -115,6 +117,7 @@ impl Placement {
     pub(super) fn set_zones(&mut self, topology: &Topology) {
         self.zones.spreads = topology.spreads_over_zones();
         self.zones.is_sharing_supported = topology.version >= ClusterVersion::SHARED_ZONES;
+        self.zones.is_sharing_by_group_supported = topology.version >= ClusterVersion::CONDITIONS;
         self.apply_zone_facts();
     }
 
@@ -178,7 +181,7 @@ impl Placement {
     pub(super) fn zone_rule_of(&self, group: GroupId) -> ZoneRule {
         let declined = self.zones.declined.range((group, Peer(0))..=(group, Peer(u32::MAX)));
         let nodes = Vec::from_iter(declined.map(|(_, peer)| node_of(*peer)));
-        if nodes.is_empty() {
+        if nodes.is_empty() || !self.zones.is_sharing_by_group_supported {
             return self.balance.zone_rule();
         }
         self.balance.zone_rule_without(&nodes)

@@ -153,10 +153,19 @@ fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones(
     world.step_until(|it| it.obstacle() == Some(Obstacle::Space(1)));
     assert_eq!(world.votes(INTERRUPTED), 2);
 
-    let mut world = after_interrupted_replacement();
-    world.placement.set_shares_zones(false);
-    world.pass_with(60, 2);
-    assert_eq!(world.votes(INTERRUPTED), 2);
+    let changes: [fn(&mut World); 2] = [
+        |world| world.placement.set_shares_zones(false),
+        |world| {
+            world.topology.version = ClusterVersion::SHARED_ZONES;
+            world.placement.set_nodes(&world.topology);
+        },
+    ];
+    for change in changes {
+        let mut world = after_interrupted_replacement();
+        change(&mut world);
+        world.pass_with(60, 2);
+        assert_eq!(world.votes(INTERRUPTED), 2);
+    }
 }
 
 #[test]
