@@ -72,6 +72,11 @@ impl World {
         founders.map(|(peer, _)| node_of(peer)).collect()
     }
 
+    fn set_version(&mut self, version: ClusterVersion) {
+        self.topology.version = version;
+        self.placement.set_nodes(&self.topology);
+    }
+
     fn remove_node(&mut self, node: usize) {
         if self.down[node].is_none() {
             self.kill(node);
@@ -154,11 +159,8 @@ fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones(
     assert_eq!(world.votes(INTERRUPTED), 2);
 
     let changes: [fn(&mut World); 2] = [
-        |world| world.placement.set_shares_zones(false),
-        |world| {
-            world.topology.version = ClusterVersion::SHARED_ZONES;
-            world.placement.set_nodes(&world.topology);
-        },
+        |it| it.placement.set_shares_zones(false),
+        |it| it.set_version(ClusterVersion::SHARED_ZONES),
     ];
     for change in changes {
         let mut world = after_interrupted_replacement();
@@ -227,11 +229,8 @@ fn groups_that_share_a_zone_survive_and_heal_the_loss_of_any_further_node() {
 #[test]
 fn no_zone_is_shared_with_the_setting_off_or_an_older_cluster_version() {
     let changes: [fn(&mut World); 2] = [
-        |world| world.placement.set_shares_zones(false),
-        |world| {
-            world.topology.version = ClusterVersion::FORCED_RECOVERY;
-            world.placement.set_nodes(&world.topology);
-        },
+        |it| it.placement.set_shares_zones(false),
+        |it| it.set_version(ClusterVersion::FORCED_RECOVERY),
     ];
     for change in changes {
         let mut world = World::in_zones(1, FIVE, 6);
