@@ -10,7 +10,9 @@ use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, Table};
 
 use crate::support::nodes::{Layout, Nodes, metric, wait_for};
-use crate::support::process::{Node, code, command, forebay, log_path, piped, stderr, stdout};
+use crate::support::process::{
+    Node, code, command, forebay, inspect_field, log_path, piped, stderr, stdout,
+};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{scratch, text};
 
@@ -21,14 +23,6 @@ const ITEM_BYTES: usize = 350_000;
 
 fn marks(data: &Path) -> String {
     stdout(&forebay(&["inspect", "marks", text(data)]))
-}
-
-/// The highest value of a field in shard 0's marks.
-fn marked(data: &Path, field: &str) -> u64 {
-    let shown = marks(data);
-    let values =
-        shown.lines().filter_map(|it| it.trim().strip_prefix(field)?.split_whitespace().next());
-    values.map(|value| value.parse::<u64>().unwrap()).max().unwrap_or(0)
 }
 
 async fn put(table: &Table, numbers: std::ops::Range<u64>) {
@@ -64,7 +58,7 @@ async fn a_lone_node_whose_disk_has_lost_the_end_of_the_log_says_so_and_how_to_g
     let client = Client::connect(&[node.native()][..], ClientConfig::default()).await.unwrap();
     let table = create(&client, "items", 1).await;
     put(&table, 0..ITEMS).await;
-    wait_for("marked", || marked(&data, "durable_lsn") > SEGMENT_BYTES);
+    wait_for("marked", || inspect_field(&data, "marks", "durable_lsn") > SEGMENT_BYTES);
     drop((table, client));
     node.kill();
     drop(node.end());
@@ -145,7 +139,7 @@ async fn a_member_whose_disk_has_lost_the_end_of_the_log_does_not_vote_as_if_not
     put_small(&table, 50..250).await;
     let data = nodes.data_dir(0);
     let durable = || nodes.node(0).status()["shards"][0]["log"]["durable_lsn"].as_u64().unwrap();
-    wait_for("marked", || marked(&data, "durable_lsn") == durable());
+    wait_for("marked", || inspect_field(&data, "marks", "durable_lsn") == durable());
     nodes.kill(0);
     nodes.kill(2);
     let log = File::options().write(true).open(log_path(&data, 0)).unwrap();
@@ -222,7 +216,8 @@ async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_we
     nodes.wait_until_equal();
     // The fourth node keeps running, and reveals the rollbacks once it has heard of the others' restarts.
     for &place in &system {
-        let restart = format!("incarnation {},", marked(&nodes.data_dir(place), "incarnation"));
+        let incarnation = inspect_field(&nodes.data_dir(place), "marks", "incarnation");
+        let restart = format!("incarnation {incarnation},");
         wait_for("remembered", || marks(&nodes.data_dir(fourth)).contains(&restart));
     }
     system.iter().for_each(|place| nodes.kill(*place));

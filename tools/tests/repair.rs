@@ -11,8 +11,8 @@ use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, Table};
 use forebay_storage::block::BLOCK_BYTES;
 
-use crate::support::nodes::{Layout, Nodes, metric, wait_for};
-use crate::support::process::{Node, code, forebay, log_path, stdout};
+use crate::support::nodes::{Layout, Nodes, metric, wait_for, wait_for_checkpoint};
+use crate::support::process::{Node, code, forebay, inspect_field, log_path, stdout};
 use crate::support::writers::{Load, check, create, put_patiently};
 use crate::support::{scratch, text};
 
@@ -52,13 +52,6 @@ fn flip(path: &Path, at: u64) {
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 0x20], at).unwrap();
     file.sync_all().unwrap();
-}
-
-/// A number that `forebay inspect superblock` shows of the one that recovery chooses.
-fn of_superblock(data: &Path, name: &str) -> u64 {
-    let shown = stdout(&forebay(&["inspect", "superblock", text(data)]));
-    let values = shown.lines().filter_map(|line| line.trim().strip_prefix(name));
-    values.map(|value| value.trim().parse::<u64>().unwrap()).max().unwrap_or(0)
 }
 
 /// Items that fill a table, and the text of each.
@@ -104,9 +97,9 @@ async fn damaged_pages_are_made_good_by_the_other_nodes_while_clients_write() {
     let client = nodes.connect().await;
     let table = create(&client, "ledger", 2).await;
     fill(&table, FILLER).await;
-    let load = Load::begin(&table, 0);
-    tokio::time::sleep(Duration::from_millis(2500)).await;
     let victim = nodes.leader("ledger");
+    wait_for_checkpoint(&nodes, victim, FILLER / 4);
+    let load = Load::begin(&table, 0);
     nodes.kill(victim);
     // Each of the table's trees on shard 0 is hit at its root, so whatever is written next finds it.
     let data = nodes.data_dir(victim);
@@ -135,16 +128,27 @@ async fn damaged_pages_are_made_good_by_the_other_nodes_while_clients_write() {
 #[cfg_attr(quick, ignore = "slow")]
 async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it_had() {
     let Some(dir) = scratch() else { return };
-    let mut nodes = Layout::of(3).lines("checkpoint_seconds = 2\n").start(dir.path());
+    // A routine checkpoint just before the kill would leave no WAL to corrupt.
+    let mut nodes = Layout::of(3).lines("checkpoint_seconds = 3600\n").start(dir.path());
     nodes.init(3);
     let client = nodes.connect().await;
     let table = create(&client, "ledger", 2).await;
     // Nobody writes here any more.
     let quiet = create(&client, "quiet", 2).await;
     fill(&quiet, FILLER).await;
+    nodes.wait_until_equal();
+    // A clean stop writes a checkpoint.
+    for place in 0..3 {
+        nodes.end(place);
+        nodes.restart(place);
+    }
     let load = Load::begin(&table, 0);
-    tokio::time::sleep(Duration::from_millis(3000)).await;
+    fill(&table, FILLER).await;
     let victim = nodes.leader("ledger");
+    let data = nodes.data_dir(victim);
+    let start = inspect_field(&data, "superblock", "log_start lsn");
+    // A bad batch that is not known to be durable counts as a torn tail.
+    wait_for("marked", || inspect_field(&data, "marks", "durable_lsn") > start);
     let before = identities(&nodes, victim);
     let sources = (0..3).filter(|place| *place != victim);
     let served = |nodes: &Nodes| -> u64 {
@@ -152,8 +156,7 @@ async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it
     };
     let served_before = served(&nodes);
     nodes.kill(victim);
-    let data = nodes.data_dir(victim);
-    let start = of_superblock(&data, "log_start lsn");
+    assert_eq!(inspect_field(&data, "superblock", "log_start lsn"), start);
     let log = log_path(&data, 0);
     flip(&log, start % log.metadata().unwrap().len() + 30);
     nodes.restart(victim);
@@ -163,12 +166,12 @@ async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it
     let after = identities(&nodes, victim);
     assert!(after.iter().all(|id| !before.contains(id)), "{before:?} {after:?}");
     assert_eq!(after.len(), before.len());
-    // What its checkpoint had was not copied again. Of the table that is written all the while, which is
-    // small, a log may have gone on too far.
+    // What its checkpoint had was not copied again, and the rest came from the others' logs.
     let copied = served(&nodes) - served_before;
     assert!(copied < FILLER * FILLER_BYTES / 4, "{copied} bytes were copied");
     let written = load.end().await;
     check(&table, &written).await;
+    check_filler(&table, FILLER).await;
     check_filler(&quiet, FILLER).await;
     // A table that is made now has its three members, too.
     let later = create(&client, "later", 2).await;
@@ -177,7 +180,7 @@ async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it
     tokio::time::sleep(Duration::from_millis(300)).await;
     check(&later, &load.end().await).await;
     stop_equal(nodes);
-    assert_eq!(of_superblock(&data, "logs_lost"), 1);
+    assert_eq!(inspect_field(&data, "superblock", "logs_lost"), 1);
 }
 
 /// Of the members on a node's shard 0.

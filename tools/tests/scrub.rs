@@ -8,7 +8,7 @@ use std::time::Instant;
 use forebay_core::item::Item;
 use forebay_storage::block::BLOCK_BYTES;
 
-use crate::support::nodes::{Layout, leads, metric, wait_for};
+use crate::support::nodes::{Layout, leads, metric, wait_for, wait_for_checkpoint};
 use crate::support::process::{code, forebay, stdout};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{scratch, text};
@@ -48,11 +48,7 @@ async fn a_damaged_page_that_nobody_reads_is_found_and_made_good() {
     }
     // Without reads, and once checkpoints have merged all writes, only the scrub reads a page.
     for place in 0..3 {
-        wait_for("in a checkpoint", || {
-            let status = nodes.node(place).status();
-            let mut partitions = status["shards"][0]["partitions"].as_array().unwrap().iter();
-            partitions.any(|it| it["items"] == ITEMS && it["checkpoint_slot"] == it["applied_slot"])
-        });
+        wait_for_checkpoint(&nodes, place, ITEMS);
         wait_for("scrubbed", || nodes.node(place).metric(PASSES) >= 2);
         assert_eq!(metric(&nodes, place, "scrub_damaged_pages_total"), 0);
     }

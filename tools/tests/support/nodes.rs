@@ -600,6 +600,17 @@ pub fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
+/// Waits until a checkpoint of a node's shard 0 has all applied writes of a partition with at least so many items.
+pub fn wait_for_checkpoint(nodes: &Nodes, place: usize, items: u64) {
+    wait_for("in a checkpoint", || {
+        let status = nodes.node(place).status();
+        status["shards"][0]["partitions"].as_array().unwrap().iter().any(|partition| {
+            partition["items"].as_u64() >= Some(items)
+                && partition["checkpoint_slot"] == partition["applied_slot"]
+        })
+    });
+}
+
 /// The members of a group by its leader: the places of their nodes in the cluster, and what they keep.
 pub fn members_of(leader: &serde_json::Value) -> Vec<(usize, String)> {
     let members = leader["members"].as_array().unwrap().iter();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use forebay_launcher::{OwnedChild, ReadyLine, free_run, port_run};
 
-use super::http;
+use super::{http, text};
 
 /// How long a node may take to end after a signal.
 const END: Duration = Duration::from_secs(30);
@@ -291,6 +291,15 @@ pub fn piped(command: &mut Command) {
 /// Files of the data directory that hold data, for a look at what a test used.
 pub fn log_path(data: &Path, shard: u16) -> PathBuf {
     data.join(format!("shard-{shard}/log"))
+}
+
+/// The highest value of a field in what `forebay inspect` shows of shard 0's `superblock` or `marks`, or 0. Each has
+/// two slots.
+pub fn inspect_field(data: &Path, subject: &str, field: &str) -> u64 {
+    let shown = stdout(&forebay(&["inspect", subject, text(data)]));
+    let values =
+        shown.lines().filter_map(|it| it.trim().strip_prefix(field)?.split_whitespace().next());
+    values.map(|value| value.parse::<u64>().unwrap()).max().unwrap_or(0)
 }
 
 /// CPU time that the process's threads have taken, in seconds. Exact, where ticks miss short turns.
