@@ -100,6 +100,8 @@ async fn damaged_pages_are_made_good_by_the_other_nodes_while_clients_write() {
     let victim = nodes.leader("ledger");
     wait_for_checkpoint(&nodes, victim, FILLER / 4);
     let load = Load::begin(&table, 0);
+    // Give recovery some writes to replay over the corrupt roots.
+    fill(&table, 20).await;
     nodes.kill(victim);
     // Each of the table's trees on shard 0 is hit at its root, so whatever is written next finds it.
     let data = nodes.data_dir(victim);
@@ -128,13 +130,16 @@ async fn damaged_pages_are_made_good_by_the_other_nodes_while_clients_write() {
 #[cfg_attr(quick, ignore = "slow")]
 async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it_had() {
     let Some(dir) = scratch() else { return };
-    // A routine checkpoint just before the kill would leave no WAL to corrupt.
-    let mut nodes = Layout::of(3).lines("checkpoint_seconds = 3600\n").start(dir.path());
+    // A checkpoint just before the kill would leave no WAL to corrupt. A comparison may start one too.
+    let lines = "checkpoint_seconds = 3600\ncompare_seconds = 0\n";
+    let mut nodes = Layout::of(3).lines(lines).start(dir.path());
     nodes.init(3);
     let client = nodes.connect().await;
-    let table = create(&client, "ledger", 2).await;
+    // Both tables have a partition on each shard.
+    let shards = nodes.shape.shards[0];
+    let table = create(&client, "ledger", shards.into()).await;
     // Nobody writes here any more.
-    let quiet = create(&client, "quiet", 2).await;
+    let quiet = create(&client, "quiet", shards.into()).await;
     fill(&quiet, FILLER).await;
     nodes.wait_until_equal();
     // A clean stop writes a checkpoint.
@@ -157,6 +162,8 @@ async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it
     let served_before = served(&nodes);
     nodes.kill(victim);
     assert_eq!(inspect_field(&data, "superblock", "log_start lsn"), start);
+    let kept_items = trees(&data, 0).values().map(|tree| tree.items).max().unwrap();
+    assert!(kept_items > 20, "the checkpoint has a partition of the quiet table");
     let log = log_path(&data, 0);
     flip(&log, start % log.metadata().unwrap().len() + 30);
     nodes.restart(victim);
@@ -166,9 +173,9 @@ async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it
     let after = identities(&nodes, victim);
     assert!(after.iter().all(|id| !before.contains(id)), "{before:?} {after:?}");
     assert_eq!(after.len(), before.len());
-    // What its checkpoint had was not copied again, and the rest came from the others' logs.
+    // The victim kept the items of its checkpoint, and got the later writes from the other nodes' WALs.
     let copied = served(&nodes) - served_before;
-    assert!(copied < FILLER * FILLER_BYTES / 4, "{copied} bytes were copied");
+    assert!(copied < kept_items * FILLER_BYTES / 2, "{copied} bytes were copied");
     let written = load.end().await;
     check(&table, &written).await;
     check_filler(&table, FILLER).await;

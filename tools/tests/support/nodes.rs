@@ -600,7 +600,7 @@ pub fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until a checkpoint of a node's shard 0 has all applied writes of a partition with at least so many items.
+/// Waits until a checkpoint of a node's shard 0 has all applied writes of a partition with at least `items` items.
 pub fn wait_for_checkpoint(nodes: &Nodes, place: usize, items: u64) {
     wait_for("in a checkpoint", || {
         let status = nodes.node(place).status();

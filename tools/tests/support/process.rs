@@ -293,8 +293,8 @@ pub fn log_path(data: &Path, shard: u16) -> PathBuf {
     data.join(format!("shard-{shard}/log"))
 }
 
-/// The highest value of a field in what `forebay inspect` shows of shard 0's `superblock` or `marks`, or 0. Each has
-/// two slots.
+/// A field of shard 0's `superblock` or `marks`, as `forebay inspect` shows it; 0 if it is not shown. Both are stored
+/// in two slots, and the higher value is the newer one.
 pub fn inspect_field(data: &Path, subject: &str, field: &str) -> u64 {
     let shown = stdout(&forebay(&["inspect", subject, text(data)]));
     let values =
