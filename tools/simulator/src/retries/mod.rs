@@ -172,7 +172,8 @@ impl Retrying {
         let Some(retried_at) = write.retried_at else { return false };
         let applied_at = write.effects.values().copied().max().unwrap_or(0);
         let until = applied_at.max(write.ended_at) + INSPECT_NANOS;
-        // A split may move the key out of the group that executed the write last, before its leader is next looked at.
+        // A split may move the key out of the group that executed the write last, before the simulator next
+        // samples that group's leader.
         let last_group = write.effects.iter().max_by_key(|(_, at)| **at).map(|(it, _)| it.0);
         let has_key = |it: &Window| match &it.range {
             Some(range) => range.contains(&write.encoded_key) || Some(it.group) == last_group,

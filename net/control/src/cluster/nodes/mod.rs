@@ -120,7 +120,7 @@ impl Placement {
                 counted(unreported, "group")
             ))),
             _ => Err(format!(
-                "holds members of {}. They are replaced automatically if another node can take them: \
+                "holds members of at least {}. They are replaced automatically if another node can take them: \
                  check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
                  others, and repeat this command. `forebay admin drain` replaces them without waiting for \
                  rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`",
