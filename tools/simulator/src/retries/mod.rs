@@ -124,6 +124,8 @@ pub(super) struct Retrying {
     calls: Rc<RefCell<Calls>>,
     stops_at: u64,
     windows: Vec<Window>,
+    /// The leaders that served at the last sample, by node and group.
+    leaders: BTreeSet<(usize, GroupId)>,
     /// Routers may send writes without ids until then.
     unstamped_until: u64,
     elected_at: Vec<u64>,
@@ -140,6 +142,7 @@ impl Retrying {
             })),
             stops_at: options.nanos - HEALED_BEFORE_END_NANOS + SECOND,
             windows: Vec::new(),
+            leaders: BTreeSet::new(),
             unstamped_until: 0,
             elected_at: Vec::new(),
         }
@@ -248,15 +251,23 @@ impl World {
         if upgrade::who_is_old(&self.nodes).is_some() {
             retrying.unstamped_until = self.now + UPGRADE_NANOS;
         }
-        for node in &self.nodes {
+        let former_leaders = std::mem::take(&mut retrying.leaders);
+        for (number, node) in self.nodes.iter().enumerate() {
             let Some(shard) = &node.shard else { continue };
             let (store, local) = (shard.store(), node.shell.clock.local(self.now));
             let members = shard.replication().into_iter().flat_map(|it| it.members.statuses());
-            for leader in members.filter(|it| it.serves && self.work.has_group(it.group)) {
-                let nanos = store
-                    .memtable
-                    .ids_since(leader.ordinal, &store.groups)
-                    .map_or(0, |at| local.since(at));
+            for leader in members.filter(|it| self.work.has_group(it.group)) {
+                let ids_since = if leader.serves {
+                    retrying.leaders.insert((number, leader.group));
+                    store.memtable.ids_since(leader.ordinal, &store.groups)
+                } else if former_leaders.contains(&(number, leader.group)) {
+                    // It may have overwritten ids since the last sample, while it still served. Entries that it has
+                    // skipped since then excuse nothing, because a serving leader skips none.
+                    store.memtable.recent.complete_since()
+                } else {
+                    continue;
+                };
+                let nanos = ids_since.map_or(0, |at| local.since(at));
                 // The node's clock may have run fast.
                 let since = self.now.saturating_sub(nanos / 10 * 9);
                 let range = store.groups.lineage(leader.ordinal).map(|it| it.range().clone());
