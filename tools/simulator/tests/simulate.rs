@@ -179,6 +179,13 @@ fn ids_that_a_leader_overwrote_just_before_its_crash_count_as_forgotten() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
+fn ids_that_a_leader_overwrote_just_before_a_leader_transfer_count_as_forgotten() {
+    let options = Options { splits: true, ..Options::new(75_486_380_000_008, 3) };
+    assert_eq!(run(&Options { routers: true, retries: true, ..options }).failure, None);
+}
+
+#[test]
 fn a_demoted_replica_that_has_skipped_a_split_claims_no_state_after_a_crash() {
     let (keep, nanos) = (Some(vec![0, 1, 43, 46]), 25_000_000_000);
     let options = Options { keep, nanos, ..Options::new(88_002_003, 3) };
