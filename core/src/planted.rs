@@ -307,6 +307,12 @@ bugs! {
         DropUnarchived,
         /// A deleted table keeps its name until all its shards have confirmed the drop.
         DeletionAwaitsAll,
+        /// A shard confirms a table's drop while a leader's lease still rests on its dropped members.
+        ConfirmDropUnderLease,
+        /// A new leader serves strong reads before it knows whether its table is retired.
+        ReadBeforeRetirement,
+        /// A router falls back on a stale replica without waiting for MemDS's response about the table's name.
+        FallBackUnchecked,
         /// A leader that has restarted takes writes for a retired table.
         ForgetRetirement,
         /// The table of homes is dropped while it has unfinished commits.

@@ -99,6 +99,12 @@ impl Replica {
         Some(epoch)
     }
 
+    /// The shard whose lease may rest on this member, and the epoch under which that lease counts the support.
+    #[must_use]
+    pub fn supported(&self) -> Option<(Peer, Epoch)> {
+        self.owner.peer.zip(self.owner.epoch)
+    }
+
     /// When the lease expires if it is not renewed; 0 if there is no lease.
     #[must_use]
     pub fn lease_until(&self, at: At<'_>) -> Nanos {

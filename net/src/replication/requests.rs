@@ -1,7 +1,7 @@
 //! What the shard calls for a client's request: proposals, lease checks, and a group's leader.
 
 use forebay_core::ids::{Ballot, GroupId, Slot};
-use forebay_core::liveness::Peer;
+use forebay_core::liveness::{Epoch, Liveness, Peer};
 use forebay_core::message::Lag;
 use forebay_core::paxos::{At, ConfigurationAt, Member, NotServed};
 use forebay_core::planted::{self, Bug};
@@ -172,6 +172,16 @@ impl Replication {
     pub fn holds_lease(&self, group: GroupOrdinal, now: Nanos) -> bool {
         let at = At { now, liveness: &self.members.liveness, random: 0 };
         self.members.get(group).replica.holds_lease(at)
+    }
+
+    /// The shard whose lease of the group may rest on the member here, and the epoch of that support.
+    pub(crate) fn supported(&self, group: GroupOrdinal) -> Option<(Peer, Epoch)> {
+        self.members.lookup(group)?.replica.supported()
+    }
+
+    /// The support that this shard gives to others, and holds from them.
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.members.liveness
     }
 
     /// The group's members, by the newest configuration that is known to be chosen.

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use forebay_core::admission::{Admission, Caps};
-use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::changes::rows::retired_key;
+use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::MemberRole;
 use forebay_core::routing::Separator;
@@ -262,6 +263,30 @@ impl Shard {
         {
             replication.stand(&mut self.groups.store, group, now);
         }
+    }
+
+    /// For simulations: the id and name of each table of which this shard would serve a strong read at `now`.
+    pub fn leased_tables(&self, now: Nanos) -> impl Iterator<Item = (TableId, &str)> {
+        let groups = &self.groups;
+        let serves = move |group| {
+            groups.leads(group)
+                && groups.cluster().is_some_and(|it| it.holds_lease(group, now))
+                && !groups.replica(group).may_have_row(retired_key)
+        };
+        let open = groups.tables.iter().filter(|table| !table.is_retired);
+        open.filter(move |table| table.partitions().any(|(group, _)| serves(group)))
+            .map(|table| (table.description.id, table.description.name.as_str()))
+    }
+
+    /// For simulations: whether the table has given up its name. None unless this shard leads the system group, holds
+    /// its lease, and has loaded the tables.
+    #[must_use]
+    pub fn has_freed_name(&self, table: TableId, now: Nanos) -> Option<bool> {
+        let (system, replication) = (&self.control.system, self.groups.cluster()?);
+        let (group, lead) = (system.group?, system.leader()?);
+        let is_current =
+            replication.holds_lease(group, now) && lead.ballot == replication.ballot(group);
+        is_current.then(|| lead.catalog.table(table).is_none() || lead.catalog.is_retired(table))
     }
 
     /// For simulations: makes the store record every entry that its members learn is chosen.

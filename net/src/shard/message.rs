@@ -85,7 +85,7 @@ pub enum ShardMessage {
         /// The shard to notify if they have logged that.
         from: Peer,
     },
-    /// The sender's partitions have logged that.
+    /// The sender's partitions have logged that, or the sender has stopped serving them because it drops them.
     PartitionsRetired {
         /// The table.
         table: TableId,

@@ -171,11 +171,12 @@ impl Shard {
         self.control.follow_policy(&mut self.groups, &mut self.requests, now);
         let audit_at = self.control.send_records(&mut self.groups, &mut self.requests, now);
         let system_at = self.control.run_system(&mut self.groups, &mut self.requests, now);
+        let drops_at = self.control.confirm_drops(&mut self.groups, &mut self.requests, now);
         self.apply_capacities();
         let warm_at = self.items.metering.warm.run(&mut self.groups, now);
         let relay_at =
             self.control.relay.run(&self.control.system, &self.groups, &mut self.requests, now);
-        earliest([partitions_at, system_at, warm_at, relay_at, audit_at])
+        earliest([partitions_at, system_at, drops_at, warm_at, relay_at, audit_at])
     }
 
     /// Replaces lost replicas, reports loads, and starts and reports splits.

@@ -83,6 +83,8 @@ pub(crate) struct Cluster {
     pub(crate) random: SimRandom,
     /// The nodes between which all packets are lost.
     pub(crate) broken_link: Option<[usize; 2]>,
+    /// The node that loses all packets to and from its peers. The test still reaches it.
+    pub(crate) cut_off: Option<usize>,
     config: SimConfig,
     wires: BTreeMap<u64, Wire>,
     next_wire: u64,
@@ -148,6 +150,7 @@ impl Cluster {
             now: Nanos(Nanos::PER_SECOND),
             random: SimRandom::new(seed),
             broken_link: None,
+            cut_off: None,
             config,
             wires: BTreeMap::new(),
             next_wire: 0,
@@ -252,6 +255,15 @@ impl Cluster {
         self.nodes[place].shard.is_some()
     }
 
+    /// Resets the connections between two nodes, which loses the bytes on their way.
+    pub(crate) fn reset_link(&mut self, places: [usize; 2]) {
+        let is_between = |wire: &Wire| {
+            wire.ends.iter().all(|end| matches!(end, End::Node(at, _) if places.contains(at)))
+        };
+        let ids = Vec::from_iter(self.wires.iter().filter(|it| is_between(it.1)).map(|it| *it.0));
+        ids.into_iter().for_each(|id| self.cut(id));
+    }
+
     /// The wire is over for whoever is still there.
     fn cut(&mut self, id: u64) {
         let Some(wire) = self.wires.remove(&id) else { return };
@@ -345,7 +357,8 @@ impl Cluster {
                     |it| wire.ends.iter().any(|end| matches!(end, End::Node(at, _) if *at == it));
                 let is_narrow = |it: usize| self.nodes[it].loses_large_packets && is_end(it);
                 let is_lost = buf.len() > 1_300 && (0..self.nodes.len()).any(is_narrow)
-                    || self.broken_link.is_some_and(|ends| ends.into_iter().all(is_end));
+                    || self.broken_link.is_some_and(|ends| ends.into_iter().all(is_end))
+                    || self.cut_off.is_some_and(is_end);
                 wire.is_blocked[there] |= is_lost && wire.ends[there] != End::Test;
                 if !wire.is_blocked[there] {
                     wire.to[there].extend_from_slice(&buf);

@@ -15,6 +15,7 @@
 //! | `healing` | members of dead nodes are replaced, nodes join |
 //! | `moves` | members that live move: nodes are emptied, and take their share |
 //! | `unable`, `unreachable` | leaders that cannot write; those that routers cannot reach |
+//! | `deletions` | a deleted table's name is free only when no leader serves the table |
 //! | `full_disks` | what frees space works on full disks |
 //! | `routes` | MemDS servers hear what a shard leads |
 //! | `restores` | closed tables, loads, and the relay of backup calls |
@@ -33,6 +34,7 @@
 mod audit;
 mod checks;
 mod cluster;
+mod deletions;
 mod envelopes;
 mod fair;
 mod feeds;

@@ -60,6 +60,9 @@ pub(super) enum What {
     Name,
     /// The same for a name that is cached: no request waits.
     CachedName,
+    /// The same for a read that would otherwise [fall back on a stale replica](super::staleness). The value is the id
+    /// of the read's table.
+    FallbackName(u64),
     /// The partition boundaries ahead of a range read.
     Boundaries,
     /// The same for boundaries that are cached: no request waits.

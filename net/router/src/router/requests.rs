@@ -16,6 +16,7 @@ use forebay_core::time::Nanos;
 use super::batch::{Batch, Part};
 use super::lookups::{Asked, What};
 use super::routes::Route;
+use super::staleness::NameCheck;
 use super::upstreams::At;
 use crate::machine::{ConnId, SendBuf};
 
@@ -128,6 +129,8 @@ pub(super) struct Request {
     pub(super) queued_millis: u16,
     /// When a replica first refused it as [too stale](super::staleness).
     pub(super) refused_stale_at: Option<Nanos>,
+    /// The lookup of its table's name, which precedes a send without the limit on staleness.
+    pub(super) name_check: Option<NameCheck>,
     /// Its last send had no limit on staleness, because it had found no fresh replica.
     pub(super) accepts_stale: bool,
     /// A refusal has made the router ask MemDS whether its table still exists.
@@ -215,6 +218,7 @@ impl Requests {
                 needs_leader: true,
                 queued_millis: 0,
                 refused_stale_at: None,
+                name_check: None,
                 accepts_stale: false,
                 has_checked_table: false,
                 key: KeyBuf::new(),
@@ -263,6 +267,7 @@ impl Requests {
             },
             (What::Table | What::Name | What::Boundaries, Stage::Table)
             | (What::Presence, Stage::Presence) => Some(&mut request.search),
+            (What::FallbackName(_), _) => request.name_check.as_mut().map(|it| &mut it.search),
             _ => None,
         }
     }
@@ -296,7 +301,7 @@ impl Requests {
         }
         (request.route, request.attempt, request.batch, request.part) = (None, None, None, None);
         request.search = Search::default();
-        (request.refused_stale_at, request.accepts_stale) = (None, false);
+        (request.refused_stale_at, request.name_check, request.accepts_stale) = (None, None, false);
         request.has_checked_table = false;
         (request.sender, request.write) = (None, None);
         self.free.push(slot);

@@ -305,6 +305,14 @@ impl Router {
         self.lookups.ask(Asked { slot: u32::MAX, ticket: 0, table, what, known: None }, &[]);
     }
 
+    /// Removes a table from the caches, because a MemDS server has responded that it no longer exists.
+    pub(super) fn deny_table(&mut self, id: u64) {
+        if let Some(table) = self.routes.table(id) {
+            self.names.forget(&table.name);
+        }
+        self.routes.deny_table(id, self.now);
+    }
+
     /// Handles a shard's rejection that may mean that the table was deleted. A node that was absent during the deletion
     /// still has a replica of the table, and that replica keeps redirecting requests. At a request's first such
     /// rejection, the router therefore asks MemDS whether the table exists. If it does not, MemDS's response removes
@@ -338,12 +346,13 @@ impl Router {
             }
             return;
         }
+        if let What::FallbackName(table) = asked.what {
+            self.fallback_name_answered(table, &answer);
+            return self.count_answer(asked, answer);
+        }
         if asked.what == What::CachedTable {
             if answer.state == AnswerState::Unknown as u8 {
-                if let Some(table) = self.routes.table(asked.table) {
-                    self.names.forget(&table.name);
-                }
-                self.routes.deny_table(asked.table, self.now);
+                self.deny_table(asked.table);
             }
             return;
         }
@@ -438,6 +447,10 @@ impl Router {
         let Some(search) = self.requests.search(asked).copied().filter(Search::is_over) else {
             return;
         };
+        if let What::FallbackName(_) = asked.what {
+            let request = self.requests.at(asked.slot);
+            return request.name_check.iter_mut().for_each(|it| it.until = self.now);
+        }
         if asked.what == What::Presence {
             return match search.known == search.asked {
                 true => self.present(asked.slot),

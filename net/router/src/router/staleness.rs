@@ -3,22 +3,27 @@
 //! ```text
 //!   read, "at most 1 s old" ─► the replica in this zone ─ TooStale ─► the leader, or another replica
 //!                                                             │ 300 ms later, without a fresh replica
-//!                                                             └─► the read again, without the limit
+//!                                                             └─► the name on MemDS ─► the read again, without the limit
 //! ```
 //!
 //! **Rule (bounded staleness).** The replica checks the limit against its own bound, so a read in a healthy cluster
 //! takes no further round trip. The router remembers a shard that has refused, and sends the next reads elsewhere first.
 //! That is only a preference, because the shard may be up to date for other partitions.
 //!
-//! A stale replica may have missed its table's deletion, and another table may have the name by now. So a refusal
-//! makes the router check the table on MemDS, and a table that MemDS does not know gets no read without the limit.
+//! **Rule (name reuse).** A stale replica may have missed its table's deletion, and another table may have the name by
+//! now. So the router looks the name up on MemDS before it drops the limit, and waits for the responses. If a server
+//! knows another table by that name, or none, the old table gets no read without the limit. If no server responds, the
+//! cached name serves.
 
-use forebay_core::message::Kind;
+use forebay_core::item::ItemRef;
+use forebay_core::message::{AnswerState, Kind, Question, RouteAnswer};
 use forebay_core::planted::{self, Bug};
+use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 
 use super::Router;
-use super::requests::{Origin, Request};
+use super::lookups::{Asked, What};
+use super::requests::{Origin, Request, Search};
 use super::upstreams::At;
 
 /// The default limit.
@@ -27,6 +32,16 @@ pub const STALENESS_MAX_MILLIS: u32 = 1_000;
 const SEARCH_NANOS: u64 = 300 * Nanos::PER_MILLI;
 /// Reads prefer other shards for this long after a refusal. The next read then tests the shard again.
 const AVOIDED_NANOS: u64 = Nanos::PER_SECOND;
+/// The longest wait for MemDS servers that stay connected, but do not respond about a name.
+const NAME_WAIT_NANOS: u64 = Nanos::PER_SECOND;
+
+/// A read's lookup of its table's name on MemDS.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NameCheck {
+    pub(super) search: Search,
+    /// When the wait ends. It ends early once all servers have responded or disconnected.
+    pub(super) until: Nanos,
+}
 
 impl Request {
     /// Whether it is a read of the DynamoDB API that any storage replica may serve.
@@ -50,13 +65,39 @@ impl Router {
         let request = self.requests.at(slot);
         let millis =
             self.staleness_max_millis.filter(|it| *it > 0 && request.is_eventual_api_read())?;
-        let is_due = |at| {
-            self.now.since(at) >= SEARCH_NANOS
-                && !self.routes.is_denied(request.table, request.caller.asked_at)
-        };
-        request.accepts_stale = request.refused_stale_at.is_some_and(is_due)
+        let is_due = request.refused_stale_at.is_some_and(|at| self.now.since(at) >= SEARCH_NANOS)
+            && !self.routes.is_denied(request.table, request.caller.asked_at)
             && self.routes.find(request.table, request.key.as_bytes()).is_some();
-        Some(millis).filter(|_| !request.accepts_stale && !planted::has(Bug::ReadAnyReplica))
+        let accepts_stale =
+            is_due && (self.check_name(slot) || planted::has(Bug::FallBackUnchecked));
+        self.requests.at(slot).accepts_stale = accepts_stale;
+        Some(millis).filter(|_| !accepts_stale && !planted::has(Bug::ReadAnyReplica))
+    }
+
+    /// Looks up the name of the read's table on MemDS, once for each read. Returns whether the wait for that is over.
+    fn check_name(&mut self, slot: u32) -> bool {
+        let request = self.requests.at(slot);
+        if let Some(check) = request.name_check {
+            return check.until <= self.now;
+        }
+        let until = self.now + NAME_WAIT_NANOS;
+        request.name_check = Some(NameCheck { search: Search::default(), until });
+        let (table, name) = match self.routes.table(request.table) {
+            Some(record) => (Question::BY_NAME, record.name.as_str()),
+            None => (request.table, ""),
+        };
+        let (ticket, what) = (request.ticket, What::FallbackName(request.table));
+        self.lookups.ask(Asked { slot, ticket, table, what, known: None }, name.as_bytes());
+        false
+    }
+
+    /// Handles a MemDS server's response about the name of the table `id`.
+    pub(super) fn fallback_name_answered(&mut self, id: u64, answer: &RouteAnswer<'_>) {
+        let named =
+            ItemRef::validate(answer.table).ok().and_then(|it| TableRecord::from_item(it).ok());
+        if answer.state == AnswerState::Unknown as u8 || named.is_some_and(|it| it.id.0 != id) {
+            self.deny_table(id);
+        }
     }
 
     /// Handles a replica's refusal of such a read.

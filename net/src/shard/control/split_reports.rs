@@ -104,6 +104,7 @@ impl Control {
             let payload = descriptor.map(|(_, descriptor)| descriptor.payload.to_vec());
             let (id, payload) = (groups.store.groups.id(child), payload.unwrap_or_default());
             let _ = self.adopt(groups, child, id, &payload);
+            self.orders.drop_late_child(groups, child);
         }
         if let Some(child) = child {
             self.split_reports.add(child);

@@ -23,6 +23,7 @@ use forebay_storage::tree::PageRef;
 use forebay_storage::tree::halve::Middle;
 
 use super::Control;
+use crate::partition::LocalTables;
 use crate::replication::{MEMBERS_WANTED, NotDivided, SplitOrder};
 use crate::shard::groups::Groups;
 
@@ -78,8 +79,9 @@ impl Groups {
             return Err(Refused::Overloaded.into());
         }
         let partition = self.partition(group);
+        // A retired table's child would lack the row that closes it to clients.
         if partition.is_some_and(|it| it.is_heir() || it.awaits_config())
-            || self.is_draining_home(group)
+            || self.tables.is_retired(group)
         {
             return Err(Refused::Overloaded.into());
         }

@@ -419,7 +419,7 @@ impl Control {
         if groups.stopping || groups.store.failure().is_some() {
             return None;
         }
-        self.orders.drop_some(groups, requests);
+        self.orders.drop_some(groups);
         if self.system.former.last_mut().is_some_and(|former| !former.free_some()) {
             self.system.former.pop();
         }

@@ -3,16 +3,31 @@
 //!
 //! The orders come from the system group's leader ([`crate::cluster`]), which repeats them because
 //! messages can be lost.
+//!
+//! **Rule (name reuse).** The system group frees a deleted table's name once the shards that have not confirmed the drop
+//! are no quorum of any group. But dropping a member does not end its leader's lease. That lease rests on the heartbeats
+//! between the two shards, which go on for as long as the shards share any other group. So a shard confirms a drop only
+//! when each leader that its members supported has stopped serving the table, or has lost that support.
+//!
+//! ```text
+//!   order ─► members dropped ─► each supported leader ─┬─ responds that it has stopped ─┬─► durable ─► confirmed
+//!                                 gets the order too   └─ is silent until its support ──┘
+//!                                                         expires
+//! ```
+//!
+//! The system group's leader keeps no timer for this wait, so neither its replacement nor a change of the lease can
+//! shorten the wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::ids::{GroupId, TableId};
-use forebay_core::liveness::Peer;
+use forebay_core::liveness::{Epoch, Peer};
 use forebay_core::message::peer::MemberStep;
 use forebay_core::paxos::MemberId;
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
-use forebay_storage::store::Refused;
+use forebay_storage::store::{GroupOrdinal, Refused};
 
 use super::{Control, identity};
 use crate::cluster::{Chosen, mark_closed};
@@ -26,6 +41,8 @@ use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Groups that are dropped in one turn.
 const DROPPED_AT_ONCE: usize = 16;
+/// How often the order to drop a table is repeated to a leader that has not responded.
+const AGAIN_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
 /// The control plane's next step, taken once its entries are chosen.
 #[derive(Clone, Copy, Debug)]
@@ -47,17 +64,21 @@ pub(in crate::shard) enum Step {
 pub(in crate::shard) struct TableOrders {
     /// Orders for which the store had no space. They are retried in every turn.
     again: VecDeque<ShardMessage>,
-    /// Tables whose groups are being dropped, and whether that is waiting for space in the store.
-    dropping: BTreeMap<TableId, Dropping>,
+    /// The groups of each table that have yet to be dropped, and whether that is waiting for space in the store.
+    dropping: BTreeMap<TableId, Vec<GroupId>>,
     dropping_waits: bool,
+    unconfirmed: BTreeMap<TableId, UnconfirmedDrop>,
 }
 
-/// A table whose groups here are being dropped.
+/// A table's drop that this shard has not confirmed yet.
 #[derive(Debug, Default)]
-struct Dropping {
-    groups: Vec<GroupId>,
+struct UnconfirmedDrop {
     /// The shards to notify.
-    asked_by: Vec<Peer>,
+    asked_by: BTreeSet<Peer>,
+    /// The leaders that may still serve the table, each with the epoch under which a dropped member supported it.
+    leaders: BTreeSet<(Peer, Epoch)>,
+    /// When those leaders get the order again.
+    again_at: Nanos,
 }
 
 /// The table description that a shard stores with the group.
@@ -105,14 +126,21 @@ impl Control {
             ShardMessage::DropPartitions { table, from } => {
                 // The order may not reach a partner directly. That partner's members would go on serving the table,
                 // because leases and the bound on staleness rest on the heartbeats between shards.
-                let me = groups.me();
-                for partner in groups.holders_beside(table) {
-                    if ![me, from].contains(&partner) {
+                let (me, mut partners) = (groups.me(), groups.holders_beside(table));
+                partners.extend(groups.cluster().map(|_| from));
+                partners.remove(&me);
+                self.orders.drop_partitions(groups, table, from);
+                for partner in partners {
+                    if partner != from {
                         let order = ShardMessage::DropPartitions { table, from: me };
                         self.post(groups, requests, partner, order, now);
                     }
+                    // This notice does not wait for the disk, which may hang. After a restart, this shard would need
+                    // its followers' votes to serve the table again.
+                    let stopped =
+                        ShardMessage::PartitionsRetired { table, is_disk_full: false, from: me };
+                    self.post(groups, requests, partner, stopped, now);
                 }
-                self.orders.drop_partitions(groups, requests, table, from)
             }
             ShardMessage::PartitionsCreated { table, part, from } => {
                 if let Some(lead) = self.system.leader_mut() {
@@ -120,6 +148,7 @@ impl Control {
                 }
             }
             ShardMessage::PartitionsDropped { table, from } => {
+                self.orders.leader_stopped(table, from);
                 if let Some(lead) = self.system.leader_mut() {
                     lead.answered(table, None, from, true);
                 }
@@ -154,6 +183,7 @@ impl Control {
                 }
             }
             ShardMessage::PartitionsRetired { table, is_disk_full, from } => {
+                self.orders.leader_stopped(table, from);
                 if let Some(lead) = self.system.leader_mut() {
                     match is_disk_full {
                         true => lead.retired_lacks_space(table, now),
@@ -209,6 +239,51 @@ impl Control {
             let mail = self.orders.again.pop_front().expect("counted");
             self.deliver(groups, requests, mail, now);
         }
+    }
+
+    /// Confirms each drop whose members are gone, once no lease rests on them (**Rule (name reuse)**). Returns when to
+    /// run again.
+    pub(in crate::shard) fn confirm_drops(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let TableOrders { dropping, unconfirmed, .. } = &mut self.orders;
+        if unconfirmed.is_empty() || groups.stopping || groups.store.failure().is_some() {
+            return None;
+        }
+        let liveness = groups.cluster().map(|it| it.liveness());
+        // A restart forgets which leaders the members supported, so all earlier support must have expired.
+        let is_restarting = liveness.is_some_and(|it| now < it.promises_from());
+        let (mut wake_at, mut repeated) = (now + AGAIN_NANOS, Vec::new());
+        unconfirmed.retain(|&table, drop| {
+            if dropping.contains_key(&table) {
+                return true;
+            }
+            let supports = |leader| liveness.and_then(|it| it.supports(leader, now));
+            drop.leaders.retain(|&(leader, epoch)| supports(leader) == Some(epoch));
+            if drop.leaders.is_empty() && !is_restarting || planted::has(Bug::ConfirmDropUnderLease)
+            {
+                let mark = Mark::Ticket(groups.store.wal.last_ticket());
+                for from in &drop.asked_by {
+                    requests.step_later(mark, Step::PartitionsDropped(table, *from));
+                }
+                // The drop may be durable already, so that no disk operation would cause another turn.
+                wake_at = now;
+                return false;
+            }
+            if drop.again_at <= now {
+                drop.again_at = now + AGAIN_NANOS;
+                repeated.extend(drop.leaders.iter().map(|(leader, _)| (*leader, table)));
+            }
+            true
+        });
+        for (leader, table) in repeated {
+            let order = ShardMessage::DropPartitions { table, from: groups.me() };
+            self.post(groups, requests, leader, order, now);
+        }
+        Some(wake_at)
     }
 
     fn create_partitions(
@@ -301,61 +376,68 @@ impl TableOrders {
         !self.dropping.is_empty() && !self.dropping_waits
     }
 
-    fn drop_partitions(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        table: TableId,
-        from: Peer,
-    ) {
+    fn drop_partitions(&mut self, groups: &mut Groups, table: TableId, from: Peer) {
         // A stalled order must not create members after their drop.
         self.again.retain(|order| {
             !matches!(order, ShardMessage::CreatePartitions { description, .. } if description.id == table)
         });
+        self.unconfirmed.entry(table).or_default().asked_by.insert(from);
+        self.stop_serving(groups, table);
+        self.drop_some(groups);
+    }
+
+    /// Adds a split's child to the drop of its table, if the parent has passed the split during that drop.
+    pub(super) fn drop_late_child(&mut self, groups: &mut Groups, child: GroupOrdinal) {
+        let table = groups.tables.table_of(child);
+        if let Some(table) = table.filter(|it| self.unconfirmed.contains_key(it)) {
+            self.stop_serving(groups, table);
+        }
+    }
+
+    /// Stops serving the table, and queues its groups to be dropped.
+    fn stop_serving(&mut self, groups: &mut Groups, table: TableId) {
         let held = groups.tables.remove(table);
+        held.iter().for_each(|group| groups.store.groups.expect_drop(*group));
         // Groups are popped from the end. A parent must be dropped before its children, or its
         // member could create them again.
-        held.iter().for_each(|group| groups.store.groups.expect_drop(*group));
-        let ids: Vec<GroupId> =
-            held.into_iter().rev().map(|group| groups.store.groups.id(group)).collect();
-        let dropping = self.dropping.entry(table).or_default();
-        dropping.groups.extend(ids);
-        if !dropping.asked_by.contains(&from) {
-            dropping.asked_by.push(from);
-        }
-        self.drop_some(groups, requests);
+        let ids = held.into_iter().rev().map(|group| groups.store.groups.id(group));
+        self.dropping.entry(table).or_default().splice(0..0, ids);
     }
 
     /// Drops some groups of tables that are deleted.
-    pub(super) fn drop_some(&mut self, groups: &mut Groups, requests: &mut Requests) {
+    pub(super) fn drop_some(&mut self, groups: &mut Groups) {
         let Some(mut entry) = self.dropping.first_entry() else { return };
-        let dropping = entry.get_mut();
+        let leaders = &mut self.unconfirmed.get_mut(entry.key()).expect("it was ordered").leaders;
+        let ids = entry.get_mut();
         for _ in 0..DROPPED_AT_ONCE {
-            let Some(id) = dropping.groups.last().copied() else { break };
+            let Some(id) = ids.last().copied() else { break };
             if let Some(group) = groups.store.groups.ordinal(id) {
                 if groups.store.drop_group(group).is_err() {
                     // The store has no space right now, or the shard is stopping. A checkpoint may
                     // also be blocking the drop while it waits for pages of this table that will
                     // never arrive, so cancel that wait.
                     if let Some(replication) = groups.replication.as_deref_mut() {
-                        let ids = &dropping.groups;
                         replication.stop_unneeded(&mut groups.store, |group| ids.contains(&group));
                     }
                     self.dropping_waits = true;
                     return;
                 }
                 if let Some(replication) = groups.replication.as_deref_mut() {
+                    leaders.extend(replication.supported(group));
                     replication.remove(group);
                 }
             }
-            dropping.groups.pop();
+            ids.pop();
         }
-        if dropping.groups.is_empty() {
-            let (table, dropping) = entry.remove_entry();
-            let mark = Mark::Ticket(groups.store.wal.last_ticket());
-            for from in dropping.asked_by {
-                requests.step_later(mark, Step::PartitionsDropped(table, from));
-            }
+        if ids.is_empty() {
+            entry.remove();
+        }
+    }
+
+    /// Notes that the shard `from` serves the table no more.
+    fn leader_stopped(&mut self, table: TableId, from: Peer) {
+        if let Some(drop) = self.unconfirmed.get_mut(&table) {
+            drop.leaders.retain(|(leader, _)| *leader != from);
         }
     }
 }

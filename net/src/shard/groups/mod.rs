@@ -213,7 +213,7 @@ impl Groups {
         match replication.map(|replication| replication.may_read(group, self.now)) {
             Some(Ok(())) => {
                 self.has_checked_lease = self.is_clustered();
-                Ok(())
+                self.check_retirement_is_known(group)
             }
             _ => Err(self.not_readable(group)),
         }

@@ -1,7 +1,7 @@
 //! Closes the partitions of a deleted table to clients, while the archive or unfinished commits still need them.
 //!
 //! A new table may have the name by then, so a client with the old id must get `UnknownTable`. Each partition logs a
-//! row, which a new leader reads before its first write.
+//! row, which a new leader reads before its first write or strong read (**Rule (name reuse)**).
 
 use forebay_core::changes::rows::retired_key;
 use forebay_core::ids::TableId;
@@ -12,6 +12,7 @@ use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::Groups;
 use crate::partition::LocalTables;
+use crate::refusal::Refusal;
 
 /// Rows that one order proposes or fetches. The order is repeated.
 const ROWS_AT_ONCE: usize = 64;
@@ -64,6 +65,20 @@ impl Groups {
 
     fn retired_row(&self, group: GroupOrdinal) -> Read<'_> {
         self.store.get(group, &retired_key(self.store.groups.id(group)))
+    }
+
+    /// Makes a request wait until the group's leader has read the row. A loaded partition has read it.
+    #[inline(always)]
+    pub(super) fn check_retirement_is_known(&mut self, group: GroupOrdinal) -> Result<(), Refusal> {
+        let is_known = !self.store.may_have_records(group)
+            || self.partition(group).is_some()
+            || planted::has(Bug::ReadBeforeRetirement)
+            || self.load_retirement(group);
+        if is_known {
+            Ok(())
+        } else {
+            Err(Refusal { is_temporary: true, ..Refusal::not_leader(None) })
+        }
     }
 
     /// Reads the row for a new leader. False if its request has to run again: a page is missing, or the row is news.

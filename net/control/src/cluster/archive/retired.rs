@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::TableId;
 use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Member, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -211,6 +212,15 @@ impl SystemState {
         // also has a member on a node that has confirmed. That confirmation means that the log entry which closes the
         // partition is chosen, so the entry binds the whole group.
         if open.len() > usize::from(nodes.len() > 1) {
+            return;
+        }
+        // **Rule (name reuse).** A log replica confirms without having applied that entry, so it does not count.
+        let closed = &self.lingering.unflushed[&id].closed;
+        let has_applied = |it: &Member| it.role == MemberRole::Storage && closed.contains(&it.peer);
+        let partitions = || table.partitions.some(0, table.partitions.len());
+        if !open.is_empty()
+            && !partitions().all(|it| it.members.configuration.members().iter().any(has_applied))
+        {
             return;
         }
         tracing::warn!(

@@ -15,6 +15,9 @@
 //! all shards with members have confirmed that they dropped them. Because the record stays, every later leader of the
 //! system group repeats the drop order to a node that was absent.
 //!
+//! **Rule (name reuse).** A shard confirms a drop only when no leader's lease rests on its dropped members. So a group
+//! without a quorum has no lease either, and serves no strong read under a name that is free.
+//!
 //! A shard that has lost its WAL may have to decline to create its members. It may have created them before the loss,
 //! and a member that has forgotten its Paxos promises must never vote under the same id again. If a group can then have
 //! no majority, the creation is cancelled: the table is deleted, and the client is told to create it again.

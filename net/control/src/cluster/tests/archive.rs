@@ -166,6 +166,33 @@ fn a_deleted_table_waits_for_the_archive_while_its_name_is_free() {
 }
 
 #[test]
+fn a_deleted_table_keeps_its_name_while_only_log_replicas_confirm_that_a_partition_is_closed() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    start(&mut world, "/a", 35).unwrap();
+    let table = world.create("table", 1);
+    world.settle();
+    let record = world.state.catalog.get(table).unwrap().partitions.get(0).clone();
+    let mut configuration = record.members.configuration;
+    let [storage, others @ ..] = record.members.configuration.members() else { panic!() };
+    for &forebay_core::paxos::Member { id, peer, az, .. } in others {
+        for change in [MemberChange::Demote { id }, MemberChange::AddLogReplica { id, peer, az }] {
+            configuration = configuration.changed(change, 3).unwrap();
+        }
+    }
+    let at = ConfigurationAt { slot: Slot(4), configuration };
+    let report =
+        GroupReport { group: record.group, ballot: Ballot(4), at, marks: Marks::default() };
+    assert!(world.state.reported(storage.peer, report));
+    world.away = [storage.peer].into();
+    world.state.delete(table);
+    (0..4000).for_each(|_| world.turn());
+    assert!(world.state.catalog.named("table").is_some());
+    world.away.clear();
+    (0..100).for_each(|_| world.turn());
+    assert!(world.state.catalog.is_retired(table));
+}
+
+#[test]
 fn a_new_leader_completes_a_retirement_and_the_end_of_archiving_drops_the_table() {
     let (mut world, table) = deleting();
     world.turn();

@@ -34,6 +34,8 @@ pub(super) struct Replicas {
     pub(super) is_table_deleted: bool,
     /// A MemDS server that has missed that deletion too.
     pub(super) stale_memds: Option<usize>,
+    /// How long the MemDS servers take to respond.
+    pub(super) memds_nanos: u64,
     /// The node of each read with a limit.
     asked: Vec<usize>,
 }
@@ -151,6 +153,38 @@ fn a_replica_that_has_missed_its_tables_deletion_serves_no_read() {
 }
 
 #[test]
+fn a_read_waits_for_a_slow_memds_before_it_falls_back_on_a_stale_replica() {
+    for (is_table_deleted, status, stale_reads) in [(true, 400, 0), (false, 200, 1)] {
+        let mut world = world();
+        read(&mut world, READS[0]);
+        world.replicas.stale.extend(0..3);
+        world.replicas.is_table_deleted = is_table_deleted;
+        world.replicas.memds_nanos = 450 * MILLI;
+        let conn = world.connect_http();
+        world.send_http(conn, post(READS[0].0, READS[0].1));
+        world.run_for(3_000 * MILLI);
+        assert_eq!(world.take_statuses(conn), [status]);
+        assert_eq!(world.metrics().stale_reads.get(), stale_reads);
+    }
+}
+
+#[test]
+fn the_cached_name_serves_a_stale_read_if_no_memds_server_responds() {
+    for (is_down, millis_max) in [(true, 450), (false, 1_450)] {
+        let mut world = world();
+        read(&mut world, READS[0]);
+        world.replicas.stale.extend(0..3);
+        match is_down {
+            true => (0..2).for_each(|server| world.stop_memds(server)),
+            false => world.replicas.memds_nanos = 60_000 * MILLI,
+        }
+        let (_, millis) = read(&mut world, READS[0]);
+        assert!(millis < millis_max, "{millis} ms");
+        assert_eq!(world.metrics().stale_reads.get(), 1);
+    }
+}
+
+#[test]
 fn a_memds_server_that_has_missed_a_tables_deletion_does_not_outweigh_another() {
     for server in 0..2 {
         let mut world = world();
@@ -186,4 +220,8 @@ fn strong_reads_and_native_reads_get_no_limit() {
     super::get(&mut world, 1, "a", false);
     world.run_until_answered([1]);
     assert_eq!(world.replicas.asked, [0; 0]);
+}
+
+forebay_core::catches! {
+    FallBackUnchecked => a_read_waits_for_a_slow_memds_before_it_falls_back_on_a_stale_replica,
 }

@@ -486,6 +486,8 @@ impl World {
         if matches!(end, End::Node(_)) && self.below(100) < self.loses {
             return self.after(20_000, What::Closed(conn));
         }
+        let slow_nanos = if matches!(end, End::Memds(_)) { self.replicas.memds_nanos } else { 0 };
+        self.arrives.entry(conn).and_modify(|at| *at = (*at).max(self.now + slow_nanos));
         self.arrive(conn, What::ToRouter(conn, out.to_vec()));
     }
 
