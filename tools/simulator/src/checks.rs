@@ -129,7 +129,9 @@ impl World {
         if let Some(message) = differs.or_else(|| self.false_alarm()) {
             return self.fail(FailureKind::Agreement, message);
         }
-        if let Some(message) = leases::two_leaseholders(&self.nodes, self.now) {
+        if let Some(message) = leases::two_leaseholders(&self.nodes, self.now)
+            .or_else(|| leases::leased_without_name(&self.nodes, self.now))
+        {
             return self.fail(FailureKind::Lease, message);
         }
         self.look_who_serves();

@@ -8,6 +8,9 @@
 //! paused in between. The simulator injects such a pause before a turn's responses are sent. A strongly consistent
 //! read that is then sent without a lease has skipped the second check.
 //!
+//! **Rule (name reuse).** Once the system group's leader has freed a deleted table's name, no shard may serve a strong
+//! read of that table, by its own clock. A write needs a quorum, which would also give a lease.
+//!
 //! **Gray failures.** While one link is broken, in one or both directions, every member still reaches the leader
 //! directly or through another member. So no leader may change.
 
@@ -88,6 +91,20 @@ pub(super) fn lapsed(nodes: &[Node], now: u64) -> u64 {
         Some(led.filter(|status| !replication.holds_lease(status.ordinal, local)).count() as u64)
     });
     lapsed.sum()
+}
+
+/// A shard that would serve a strong read of a table whose name is free.
+pub(super) fn leased_without_name(nodes: &[Node], now: u64) -> Option<String> {
+    let shards = || {
+        let running = nodes.iter().filter(|it| !it.is_lost);
+        running.filter_map(|it| Some((it.number, it.shard.as_ref()?, it.shell.clock.local(now))))
+    };
+    let is_free =
+        |table| shards().any(|(_, it, local)| it.has_freed_name(table, local) == Some(true));
+    shards().find_map(|(number, shard, local)| {
+        let (_, name) = shard.leased_tables(local).find(|(table, _)| is_free(*table))?;
+        Some(format!("node {number} still serves the deleted table {name}, whose name is free"))
+    })
 }
 
 /// Two members that hold the lease of one group now.

@@ -79,6 +79,7 @@ forebay_core::catches! {
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
     Bug::DeletionAwaitsAll => by_seed(sick_node, 0, "does not end"),
+    Bug::ConfirmDropUnderLease => by_seed(sick_node, 8, "whose name is free"),
     Bug::ForgetLongestLease => by_seed(far_zones, 5, "hold the lease"),
     Bug::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
     Bug::RepeatLostWrite => by_seed(mixed, 4, "ledger entry"),

@@ -21,7 +21,7 @@ use std::rc::Rc;
 
 use forebay_archive::{Archive, LocalBoxFuture, MemoryObjects};
 use forebay_core::ids::Slot;
-use forebay_net::replication::MEMBERS_WANTED;
+use forebay_net::replication::{LeadershipChange, MEMBERS_WANTED};
 use forebay_storage::sim_disk::SimRandom;
 
 use crate::indexes::Shared;
@@ -48,6 +48,7 @@ const REBUILD_AFTER_NANOS: (u64, u64) = (8 * SECOND, 600 * SECOND);
 const FAULT_NANOS_MIN: u64 = 12 * SECOND;
 /// The SDK stops as in a run of this length, and its last calls have ended by then.
 const SDK_NANOS: u64 = 20 * SECOND;
+const LONG_LEASE_MILLIS: u32 = 3_000;
 const STEP_NANOS: u64 = 50 * MILLI;
 const CLIENTS: usize = 3;
 /// Entries that a current follower may lack.
@@ -97,9 +98,24 @@ impl Script<'_> {
         self.await_phase(Phase::Prepared)?;
         self.wait(|it| what_is_missing(&it.world.nodes, it.world.now))?;
 
+        if self.case.fault == NodeFault::Paused && !self.case.hits_system_leader {
+            self.lengthen_lease()?;
+        }
         let leader = self.world.nodes.iter().find(|it| leads_system(it)).map_or(0, Node::place);
         let others = 1 + self.random.below(nodes - 1);
-        let sick = if self.case.hits_system_leader { leader } else { (leader + others) % nodes };
+        // Prefer a node whose lease the deletion of a table has to wait for.
+        let holds_lease = |node: &&Node| {
+            let local = node.shell.clock.local(self.world.now);
+            let mut leased = node.shard.iter().flat_map(|it| it.leased_tables(local));
+            node.place() != leader && leased.any(|(_, name)| name == operator::EXCLUDED)
+        };
+        let other = self
+            .world
+            .nodes
+            .iter()
+            .find(holds_lease)
+            .map_or((leader + others) % nodes, Node::place);
+        let sick = if self.case.hits_system_leader { leader } else { other };
         self.say(format!("node {sick} falls sick: {:?}", self.case));
         self.illness = Some(Illness::begin(self.world, self.case.fault, sick, &mut self.random));
         let began = self.world.now;
@@ -118,6 +134,18 @@ impl Script<'_> {
         self.await_phase(Phase::Over)?;
         self.wait(|it| what_is_missing(&it.world.nodes, it.world.now))?;
         self.audit()
+    }
+
+    /// Makes the sick node's lease outlast the start of the operations, which the default lease does not.
+    fn lengthen_lease(&mut self) -> Option<()> {
+        if let Some(leader) = self.world.nodes.iter().position(leads_system) {
+            let shard = self.world.nodes[leader].shard.as_mut().expect("it leads");
+            let result = shard.change_leadership(&LeadershipChange::Lease(LONG_LEASE_MILLIS));
+            self.say(format!("the lease is lengthened: {result:?}"));
+            self.world.turn_soon(leader);
+        }
+        let granted_at = self.world.now + SECOND;
+        self.wait(|it| (it.world.now < granted_at).then(String::new))
     }
 
     /// Has the operator perform all operations, and does what they need on the nodes' machines.
@@ -307,6 +335,9 @@ impl Script<'_> {
         self.world.failure.is_none().then_some(())?;
         self.world.now = now;
         self.inform();
+        if let Some(message) = crate::leases::leased_without_name(&self.world.nodes, now) {
+            self.world.fail(FailureKind::Lease, message);
+        }
         let desk = &mut *self.desk.borrow_mut();
         desk.lines.drain(..).for_each(|line| self.world.trace.say(now, || line));
         if let Some(violation) = desk.violation.take() {

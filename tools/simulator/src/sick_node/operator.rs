@@ -34,7 +34,7 @@ const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
 
 /// These two are deleted and created again. Only the first is archived.
 const ARCHIVED: &str = "archived";
-const EXCLUDED: &str = "excluded";
+pub(super) const EXCLUDED: &str = "excluded";
 /// Its settings and indexes change.
 const INDEXED: &str = "indexed";
 const INDEX: &str = "by-value";
