@@ -176,6 +176,10 @@ bugs! {
         SplitAnyTime,
         /// A state that was just divided may be dropped or replaced.
         DropHalf,
+        /// A shard that abandons its WAL keeps only its last checkpoint.
+        KeepOnlyCheckpoint,
+        /// A recovery leaves out a replica's last entries, which are not known to be chosen.
+        SkipUnchosenEntries,
         /// A page that ends at a partition's end says that the range does.
         EndAtBorder,
         /// Partitions are divided while a node may not know what that is.

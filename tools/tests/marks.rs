@@ -227,7 +227,7 @@ async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_we
         nodes.restart(place);
     }
     wait_for("planned", || {
-        admin(&nodes, "recover").contains("No replica of the system group can vote")
+        admin(&nodes, "recover").contains("replica of the system group cannot vote")
     });
     let groups = admin(&nodes, "groups");
     assert!(!groups.contains("no response"), "{groups}");

@@ -15,6 +15,9 @@
 //! **Rule (forced recovery).** Nothing is forced while anything lost responds or anything else is silent, nor before
 //! every survivor has durably barred what is lost and its leases have expired.
 //!
+//! **Rule (whole disk).** A recovery uses a replica's WAL as well as its checkpoint, also if the replica has lost its
+//! vote. If such a replica's log reaches furthest, it applies that log alone, and a new group copies its items.
+//!
 //! | module | job |
 //! |---|---|
 //! | `nodes` | checks, bars and calls the shards |

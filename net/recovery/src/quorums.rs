@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_control::recover::{Activity, ReplicaId, ReplicaReport, is_unreleased};
-use forebay_core::ids::{GroupId, Slot};
+use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::paxos::{ConfigurationAt, Member, MemberRole};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,8 +127,36 @@ impl Group {
             && all.values().any(|it| is_child(it.newest()))
     }
 
-    /// The replica to force, and all whose logs it can join with its own.
+    /// The replica to force, and all whose logs it can join with its own. None if a [donor](Group::donor) has more.
     pub(crate) fn candidate(&self) -> Option<(ReplicaId, Vec<ReplicaId>)> {
+        let is_unreleased = |id| self.replicas.iter().any(|it| it.id == id && is_new(it));
+        self.voters().filter(|(id, _)| is_unreleased(*id) || self.donor(true).is_none())
+    }
+
+    /// The replica whose items a new group must copy, because its log reaches further than any that forcing would
+    /// collect (**Rule (whole disk)**). It has lost its vote, for example.
+    pub(crate) fn donor(&self, may_force: bool) -> Option<&ReplicaReport> {
+        let old = self.replicas.iter().filter(|it| !is_new(it));
+        let old = old.filter(|it| it.activity != Activity::Contradicted);
+        // A forced replica's log is no longer comparable, and the run that has forced it found no donor.
+        if old.clone().any(|it| it.activity == Activity::Forced) {
+            return None;
+        }
+        let joined = self.voters().filter(|_| may_force).map_or(Vec::new(), |it| it.1);
+        let end = |it: &ReplicaReport| it.log_end.unwrap_or((Ballot(0), it.last));
+        let applied = old.clone().filter_map(|it| it.applied).max();
+        let rivals = old
+            .filter(|it| (has_state(it) || joined.contains(&it.id)) && Some(end(it).1) >= applied);
+        // A deposed leader's log may be longer than its successor's, so the origins come first.
+        let knows_origins = rivals.clone().all(|it| end(it).0 > Ballot(0));
+        let best = rivals.max_by_key(|it| {
+            (knows_origins.then(|| end(it).0), end(it).1, joined.contains(&it.id), it.applied)
+        });
+        best.filter(|it| !joined.contains(&it.id))
+    }
+
+    /// The voter with the newest state, and all whose logs it can join with its own.
+    fn voters(&self) -> Option<(ReplicaId, Vec<ReplicaId>)> {
         let lists = |at: &ConfigurationAt, it: &ReplicaReport| {
             at.configuration.find(it.id.member).is_some()
         };

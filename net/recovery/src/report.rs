@@ -104,8 +104,8 @@ impl Report {
         let emptied = "The region's name and its pairings with other regions are lost. So are the access keys, unless an encrypted archive \
                        has them.";
         self.warnings.extend(view.warnings.iter().cloned().chain([always.to_owned()]));
-        let copied = "No replica of the system group can vote, so a new group gets the tables, access keys, rights and \
-                      regions of the newest one. Drains, maintenance and the audit records that no archive has are lost.";
+        let copied = "The newest replica of the system group cannot vote, so a new group gets its tables, access keys, \
+                      rights and regions. Drains, maintenance and the audit records that no archive has are lost.";
         self.warnings.extend(has_donor.then(|| copied.to_owned()));
         self.warnings.extend((!has_survivor).then(|| emptied.to_owned()));
     }

@@ -265,7 +265,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Forces the groups that have keys of lost ranges. Returns whether that has outdated the view.
+    /// Forces the groups that have keys of lost ranges, or has their donors apply their own logs. Returns whether that
+    /// has outdated the view.
     async fn force(&mut self, view: &View) -> Result<bool> {
         let ranges = view.lost.iter().flat_map(|(id, all)| all.iter().map(|it| (*id, it)));
         let ids =
@@ -273,6 +274,15 @@ impl Recovery {
         let ids = BTreeSet::from_iter(ids.chain([GroupId::SYSTEM]));
         let groups =
             ids.iter().filter_map(|id| view.groups.get(id)).filter(|it| it.quorum == Quorum::Lost);
+        let donors = groups.clone().filter_map(|it| it.donor(!it.may_split_twice(&view.groups)));
+        let donors = Vec::from_iter(donors.filter_map(|it| Some((it, it.log_end?.1))));
+        let apply = |it: &ReplicaReport| {
+            let step =
+                RecoverStep::Force { replica: it.id, survivors: Vec::new(), seen: Ballot(0) };
+            self.nodes.step(it.id.peer, step)
+        };
+        all(STEPS_AT_ONCE, donors.iter().map(|it| apply(it.0))).await?;
+        let has_applied = donors.iter().any(|(it, last)| it.applied < Some(*last));
         let candidates =
             groups.filter(|it| !it.may_split_twice(&view.groups)).filter_map(|it| it.candidate());
         let forced = candidates.map(|(id, survivors)| {
@@ -281,7 +291,7 @@ impl Recovery {
         let forced = all(STEPS_AT_ONCE, forced).await?;
         let is_outdated = forced.iter().any(|it| self.leaders.get(&it.id.group) != Some(it));
         self.leaders = forced.into_iter().map(|it| (it.id.group, it)).collect();
-        Ok(is_outdated)
+        Ok(is_outdated || has_applied)
     }
 
     async fn recover_system(&self, view: &View) -> Result<()> {

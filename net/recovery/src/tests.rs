@@ -37,6 +37,7 @@ fn replica(group: u64, node: u32, nodes: [u32; 3]) -> ReplicaReport {
         promised: Ballot(1),
         trimmed: Slot(0),
         last: Slot(10),
+        log_end: None,
         applied: Some(Slot(10)),
         revision: 0,
         is_corrupt: false,
@@ -158,6 +159,33 @@ fn a_log_joins_the_candidate_only_without_a_gap() {
         let (leader, survivors) = judge([state.clone(), log])[&GroupId(7)].candidate().unwrap();
         assert_eq!((leader, survivors.len()), (state.id, count));
     }
+}
+
+#[test]
+fn a_replica_without_a_vote_continues_the_group_if_its_log_reaches_furthest() {
+    let ending = |node, (origin, last)| ReplicaReport {
+        last: Slot(last),
+        log_end: Some((Ballot(origin), Slot(last))),
+        ..replica(7, node, [0, 1, 2])
+    };
+    for (voter, put_back, is_donor) in [
+        ((1, 12), (1, 13), true),
+        ((1, 12), (1, 12), false),
+        // The longer log is a deposed leader's.
+        ((1, 20), (2, 12), true),
+        ((2, 12), (1, 20), false),
+        // Without both origins, only the slots can be compared.
+        ((0, 20), (2, 12), false),
+    ] {
+        let ended = ending(1, put_back);
+        let ended = ReplicaReport { activity: Activity::Ended, configurations: vec![], ..ended };
+        let group = &judge([ending(0, voter), ended.clone()])[&GroupId(7)];
+        assert_eq!(group.donor(true), is_donor.then_some(&ended), "{voter:?}, {put_back:?}");
+        assert_eq!(group.candidate().is_none(), is_donor, "{voter:?}, {put_back:?}");
+    }
+    let voter = ending(0, (1, 12));
+    let group = &judge([voter.clone()])[&GroupId(7)];
+    assert_eq!(group.donor(false), Some(&voter), "a voter that must not be forced");
 }
 
 #[test]

@@ -61,8 +61,8 @@ impl View {
         replicas.max_by_key(|it| (it.activity == Activity::Serving, !is_new(it), it.applied))
     }
 
-    /// The replica whose state a new system group begins with, because no survivor can vote: each has lost the end of
-    /// its WAL, for example.
+    /// The replica whose state a new system group begins with, because the newest survivors cannot vote: they were
+    /// put back from snapshots, for example.
     pub(crate) fn system_donor(&self, version: ClusterVersion) -> Option<&ReplicaReport> {
         let candidate = self.groups.get(&GroupId::SYSTEM)?.candidate();
         let has_voter = candidate.and_then(|it| self.replica(it.0)).is_some_and(|it| !is_new(it));

@@ -117,11 +117,16 @@ impl RecoveredLog {
     /// The log that goes on where a damaged one was given up, which began at `start`: beyond every
     /// position that anything in the ring may name, and beyond every incarnation. Nothing of the old
     /// one is part of it, and nothing can come back.
+    ///
+    /// In the file, the new log follows the old one's readable part. That part is needed again if the shard
+    /// crashes before its next checkpoint.
     #[must_use]
     pub fn after_loss(config: &LogConfig, start: Lsn, damage: &LogDamage) -> RecoveredLog {
         // The writer never went a lap beyond where its log began.
-        let seen = damage.durable_lsn.max(start.after(config.capacity_bytes()));
-        let lsn = Lsn(seen.0.next_multiple_of(config.segment_bytes));
+        let lap_bytes = config.capacity_bytes();
+        let seen = damage.durable_lsn.max(start.after(lap_bytes));
+        let free = damage.lsn.0.next_multiple_of(config.segment_bytes);
+        let lsn = Lsn(free + seen.0.saturating_sub(free).next_multiple_of(lap_bytes) + lap_bytes);
         let incarnation = damage.incarnation + INCARNATIONS_LOST;
         let point = LogPoint { lsn, previous_checksum: 0, incarnation };
         // No life before this one is of any meaning.

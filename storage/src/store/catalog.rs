@@ -22,7 +22,7 @@
 //!     80     8 member               its identity
 //!     88     8 trimmed_slot         slots up to this one are not in the log
 //!     96     8 last_slot            the last one that the log has an entry of
-//!    104     8 created_lsn          records of the group before it are another member's
+//!    104     8 created_lsn          records of the group before it are another member's; all ones: see `UNCHOSEN_LSN`
 //!    112     1 role                 0 storage replica, 1 log replica
 //!    113     1 flags                1: its promises are lost, and it takes no part any more;
 //!                                   2: the group has reserved rows
@@ -105,6 +105,10 @@ pub struct CatalogEntry {
     /// The shard's own description of the group.
     pub payload: Vec<u8>,
 }
+
+/// The `created_lsn` of a lost member whose state has entries that may never have been chosen. No WAL record follows
+/// such a state.
+pub(super) const UNCHOSEN_LSN: Lsn = Lsn(u64::MAX);
 
 /// The catalog's key of a group.
 #[must_use]

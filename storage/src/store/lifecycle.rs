@@ -10,7 +10,8 @@ use forebay_core::space::Claim;
 
 use super::groups::{GroupState, MemberState, SOLE_BALLOT};
 use super::wal::PendingEntry;
-use super::{GroupOrdinal, Installed, MemberDescriptor, Refused, Store, Ticket};
+use super::write::A_MEMBER;
+use super::{GroupOrdinal, Installed, MemberDescriptor, Refused, Reports, Store, Ticket};
 use crate::log::{MemberCreate, RecordHeader, RecordKind};
 use crate::marks::{Life, Seen};
 use crate::space::Runs;
@@ -72,15 +73,21 @@ impl Store {
         let header = RecordHeader { kind, group: descriptor.group, slot, ballot, origin: ballot };
         let appended = self.wal.log_mut().append(&header, &[&create.prefix(), payload]);
         let position = appended.map_err(|error| self.log_refused(error))?;
+        if self.groups.is_stopped(group) || self.groups.has_unchosen(group) {
+            self.repair.count_repaired(group, &mut self.groups);
+        }
+        let before = self.groups.member(group).history_bytes();
         let state = self.groups.get_mut(group);
         let recreated = state.member.as_deref_mut().expect("it was lost");
-        recreated.recreate(member, position);
+        let gone = recreated.recreate(member, position);
+        self.memtable.discard_passed(&gone, &mut self.pages);
         if recreated.is_damaged() {
             // The earlier report named the earlier member.
             self.repair.report_again(group);
         }
         let is_log = !recreated.keeps_state();
         (state.payload, state.changed) = (payload.to_vec(), true);
+        self.groups.history_changed(group, before);
         if is_log {
             // A rebuild may have left entries of slots that the new member has yet to reach.
             self.memtable.drop_entries(group, &self.groups);
@@ -190,6 +197,37 @@ impl Store {
         let member = self.groups.get_mut(group).member.as_deref_mut().expect("just looked");
         member.lost = true;
         self.groups.note_fault();
+    }
+
+    /// For a recovery that copies the member's items: applies its entries up to [`Groups::log_end`](super::Groups::log_end),
+    /// which may have been acknowledged (**Rule (whole disk)**). The member is lost from then on. A split among the
+    /// entries has no effect, so the state keeps both halves. Returns false, and changes nothing, if the store is busy.
+    pub fn apply_unchosen(&mut self, group: GroupOrdinal) -> bool {
+        if self.wal.has_queued() || self.receiver.is_committing(group) {
+            return false;
+        }
+        let (_, end) = self.groups.log_end(group, &self.memtable);
+        self.groups.forget_digest(group, &mut self.reports);
+        let before = self.groups.member(group).history_bytes();
+        let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
+        (member.lost, member.has_unchosen) = (true, true);
+        if !planted::has(Bug::SkipUnchosenEntries) {
+            member.chosen = end;
+        }
+        // The group's chosen membership decides when this state is dropped.
+        member.configurations = member.configurations_until(member.released());
+        self.abandon_member(group);
+        // No replica is left to take the reports.
+        let (Store { groups, memtable, pages, receiver, .. }, mut reports) =
+            (self, Reports::default());
+        while memtable.apply_until_split(group, groups, pages, receiver, &mut reports).is_some() {}
+        let state = groups.get_mut(group);
+        let member = state.member.as_deref_mut().expect(A_MEMBER);
+        memtable.discard_passed(&member.drop_accepted(), pages);
+        member.restart_log();
+        state.changed = true;
+        groups.history_changed(group, before);
+        true
     }
 
     /// Stops a corrupt state until it is replaced: it serves no reads, applies no entries, and checkpoints skip

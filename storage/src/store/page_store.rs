@@ -344,9 +344,8 @@ impl PageStore {
     pub(super) fn suspect(&self, group: GroupOrdinal, page: PageRef, groups: &Groups) {
         let state = groups.get(group);
         let member = state.member.as_deref();
-        let is_told = |m: &MemberState| {
-            !(state.dropped || m.stopped || m.lost) && (!m.is_sole() || m.is_unneeded)
-        };
+        let is_told =
+            |m: &MemberState| !(state.dropped || m.stopped) && (!m.is_sole() || m.is_unneeded);
         if !member.is_some_and(is_told) && !groups.is_orphan(group) {
             return;
         }

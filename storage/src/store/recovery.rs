@@ -11,7 +11,8 @@
 //! already contains.
 //!
 //! If a needed range of the WAL is corrupt, a shard with a single-member group does not open. A shard whose
-//! groups all have peers abandons the WAL and its members, which are then replaced ([`super::repair`]).
+//! groups all have peers keeps what it has replayed, and abandons the WAL and its members, which are then
+//! replaced ([`super::repair`]).
 //!
 //! Recovery runs before the shard serves, with blocking I/O through [`BlockingDisk`].
 
@@ -25,6 +26,7 @@ use std::collections::VecDeque;
 
 use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::Lsn;
+use forebay_core::planted::{self, Bug};
 use forebay_core::plural::counted;
 use forebay_core::retry::RecentWrites;
 use forebay_core::time::Nanos;
@@ -158,8 +160,9 @@ pub fn open_after(
     };
     let mut recovered = match replayed {
         Err(OpenError::Log(ScanError::Damage(damage))) if opening.has_peers() => {
-            // Discard what was replayed before the corrupt batch.
-            opening = Opening::new(config, node_id, chosen.as_ref(), disk)?;
+            if planted::has(Bug::KeepOnlyCheckpoint) {
+                opening = Opening::new(config, node_id, chosen.as_ref(), disk)?;
+            }
             lost = Some(damage);
             opening.lose_log(&damage)
         }
@@ -201,7 +204,7 @@ pub fn open_after(
     if let Some(damage) = lost {
         let words = format!(
             "{damage}; Paxos promises may be lost, so this shard replaces its {} with new \
-             members, which start from the last checkpoint and fetch the rest. Check the device",
+             members, which keep the readable data and fetch the rest. Check the device",
             counted(opening.members, "member")
         );
         warning = Some(warning.map_or(words.clone(), |first| format!("{first}; {words}")));
@@ -221,7 +224,7 @@ pub fn open_after(
         store.format(disk, now)?;
     } else {
         if lost.is_some() {
-            store.checkpoint_log_loss(disk, now)?;
+            startup::checkpoint_log_loss(&mut store, disk, now)?;
         }
         store.mark_opening(disk)?;
     }

@@ -29,15 +29,20 @@
 //! **Rule (torn tail)**, **Rule (identity)**. Before the checkpoint's point, recovery needs only entries.
 //! Corrupt slots there become unknown, never empty, and peers send them again. After that point the WAL also
 //! holds promises of all the shard's groups, and a corrupt batch may have held any of them. So no member of the
-//! shard takes part again under its old id. The checkpointed state was chosen, and stays. The WAL restarts
-//! beyond every old position, and a checkpoint records all this before the shard serves.
+//! shard takes part again under its old id. The WAL restarts beyond every old position, and a
+//! checkpoint records all this before the shard serves. The same happens to a WAL that was rolled back.
+//!
+//! **Rule (whole disk).** The other members may be lost too, so a lost member keeps what the WAL has up to the
+//! corrupt batch. That checkpoint merges the entries that are known to be chosen. The later ones may have been
+//! acknowledged as well, and are copied to the new WAL. Only a recovery applies them
+//! ([`Store::apply_unchosen`](crate::store::Store::apply_unchosen)).
 //!
 //! The shell reports each lost member ([`Groups::lost_members`]) to its group, which removes it. A replacement
 //! on this shard takes over the state ([`Store::create_member`](crate::store::Store::create_member)) as if it had installed a snapshot, and fetches
 //! only the later entries. If the replacement is elsewhere, the old state stays until the group has three
 //! storage replicas again (**Rule (trimming)**), and is then dropped ([`Store::drop_lost`](crate::store::Store::drop_lost)).
 //!
-//! Members that only the lost WAL recorded leave no trace. Their leaders learn that they are absent on the next
+//! Members that only the unreadable part recorded leave no trace. Their leaders learn that they are absent on the next
 //! message. The shard may also have founded groups in the lost part, so it never founds a group again
 //! ([`Repair::logs_lost`]).
 //!
@@ -115,6 +120,9 @@ impl Repair {
         member.damaged_pages.push(page.id);
         if !member.keeps_state() {
             receiver.note_corrupt_page(group, groups);
+        } else if member.lost {
+            // It has no replica that would stop it, and a checkpoint may wait for the page.
+            member.stopped = true;
         } else if member.damaged_pages.len() == 1 && !member.differs {
             self.damaged.push(group);
             let then = match member.is_unneeded {

@@ -80,6 +80,9 @@ pub enum RecoverStep {
     /// Forces a replica to become its group's leader, even if the surviving replicas are no quorum: see
     /// [`forebay_core::paxos::Replica::force`]. Once the replica has applied its log, the response has the ballot under
     /// which it leads.
+    ///
+    /// Without `survivors`, the replica does not lead, and never votes again. It applies the rest of its own log, so
+    /// that the recovery can copy its items. Only a replica that reports a `log_end` gets this form.
     Force {
         /// The future leader.
         replica: ReplicaId,
@@ -235,6 +238,10 @@ pub struct ReplicaReport {
     pub trimmed: Slot,
     /// The last slot in the replica's log.
     pub last: Slot,
+    /// The newest origin in the replica's log, and the last slot that may have been chosen. An *origin* is the ballot
+    /// under which an entry was first proposed, or 0 if that is unknown. None from a node of release 0.5.0.
+    #[serde(default)]
+    pub log_end: Option<(Ballot, Slot)>,
     /// The last slot that the replica has applied. None if the replica's copy of the items is missing, incomplete or
     /// corrupt.
     pub applied: Option<Slot>,

@@ -110,7 +110,7 @@ impl System {
     }
 
     /// Stops serving a group on this shard.
-    fn group_gone(&mut self, groups: &mut Groups, ordinal: GroupOrdinal) {
+    pub(super) fn group_gone(&mut self, groups: &mut Groups, ordinal: GroupOrdinal) {
         groups.tables.remove_group(ordinal);
         if self.group == Some(ordinal) {
             self.group = None;

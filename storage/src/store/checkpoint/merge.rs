@@ -15,7 +15,7 @@ use super::input::{FrozenInput, Position, Span};
 use super::reclaimer::Reclaimer;
 use super::replaced::Replaced;
 use super::reservation::RESERVE_BLOCKS;
-use crate::store::catalog::{CatalogEntry, CatalogMember, catalog_key};
+use crate::store::catalog::{CatalogEntry, CatalogMember, UNCHOSEN_LSN, catalog_key};
 use crate::store::disk_queue::DiskQueue;
 use crate::store::groups::{GroupState, TreeSharing, borders};
 use crate::store::{GroupOrdinal, Groups, Memtable, PageStore, Reports, SnapshotReceiver, Work};
@@ -83,7 +83,7 @@ fn catalog_entry(state: &GroupState, rebuilt: Option<Slot>) -> CatalogEntry {
             chosen_origin: frozen.chosen_origin,
             trimmed_slot: frozen.trimmed,
             last_slot: frozen.last,
-            created_lsn: member.created_lsn,
+            created_lsn: if frozen.has_unchosen { UNCHOSEN_LSN } else { member.created_lsn },
             configurations: frozen.configurations.clone(),
             lost: member.lost,
             has_reserved: state.has_reserved,

@@ -22,7 +22,7 @@ use forebay_core::time::Nanos;
 
 use super::digest_mark::DigestMark;
 use super::positions::Positions;
-use crate::store::catalog::CatalogMember;
+use crate::store::catalog::{CatalogMember, UNCHOSEN_LSN};
 
 /// An accepted entry in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +54,7 @@ pub(in crate::store) struct FrozenMember {
     pub(in crate::store) trimmed: Slot,
     pub(in crate::store) last: Slot,
     pub(in crate::store) configurations: Vec<ConfigurationAt>,
+    pub(in crate::store) has_unchosen: bool,
 }
 
 /// What the store keeps in memory of one Paxos member.
@@ -87,6 +88,9 @@ pub(in crate::store) struct MemberState {
     pub(in crate::store) frozen: FrozenMember,
     /// Its promises are lost. It takes no part in its group, and waits to be recreated or dropped.
     pub(in crate::store) lost: bool,
+    /// It is lost, and a recovery has applied entries that may never have been chosen. No new member may continue
+    /// from its state.
+    pub(in crate::store) has_unchosen: bool,
     /// The last slot that is known to be damaged in the log where it lies.
     pub(in crate::store) unreadable: Slot,
     /// Damaged pages of its state that are known of.
@@ -126,6 +130,7 @@ impl MemberState {
             positions: Positions::after(Slot(0)),
             frozen: FrozenMember::default(),
             lost: false,
+            has_unchosen: false,
             unreadable: Slot(0),
             damaged_pages: Vec::new(),
             differs: false,
@@ -166,6 +171,7 @@ impl MemberState {
             positions: Positions::unread(member.trimmed_slot, member.last_slot),
             frozen: FrozenMember::default(),
             lost: member.lost,
+            has_unchosen: member.created_lsn == UNCHOSEN_LSN,
             unreadable: Slot(0),
             damaged_pages: Vec::new(),
             differs: false,
@@ -457,20 +463,33 @@ impl MemberState {
         self.configurations.drain(..in_force.saturating_sub(1));
     }
 
-    /// The WAL is lost, and with it the member's promises. Its state stays, because all of it was chosen.
-    pub(in crate::store) fn lose_log(&mut self) {
+    /// The WAL is abandoned, and with it the member's promises. Its state stays, and so do the entries that follow
+    /// the state, which the caller must append to the new WAL. Returns the entries that it releases.
+    pub(in crate::store) fn lose_log(&mut self) -> Vec<Accepted> {
         self.lost = true;
         self.gapless_since.set(None);
-        if let Some(at) = self.own_state() {
-            let slot = self.state_slot;
-            if self.released != slot {
-                self.released_origin = Ballot(0);
+        let mut gone = Vec::new();
+        if !self.keeps_state() || self.released != self.state_slot {
+            if self.own_state().is_some() {
+                (self.released, self.released_origin) = (self.state_slot, Ballot(0));
             }
-            (self.released, self.chosen, self.noted) = (slot, slot, slot);
-            self.configurations.retain(|known| (at.slot..=slot).contains(&known.slot));
+            gone = self.drop_accepted();
         }
-        self.trimmed = self.released;
+        self.restart_log();
+        gone
+    }
+
+    /// Lets the log begin after the released entries.
+    pub(in crate::store) fn restart_log(&mut self) {
+        self.trim(self.released);
+        (self.trimmed, self.chosen, self.noted) = (self.released, self.released, self.released);
         self.positions = Positions::after(self.released);
+    }
+
+    /// Forgets the entries in memory, and returns them.
+    pub(in crate::store) fn drop_accepted(&mut self) -> Vec<Accepted> {
+        self.configurations.retain(|at| at.slot <= self.released);
+        self.accepted.drain(..).collect()
     }
 
     /// The configuration after the state's last slot, if the member has a state from which a log can continue.
@@ -484,16 +503,22 @@ impl MemberState {
         self.lost || (self.promised == Ballot(0) && self.accepted.is_empty())
     }
 
-    /// Becomes a new member that keeps the old one's state, if that is complete, and nothing else.
-    pub(in crate::store) fn recreate(&mut self, id: MemberId, created_lsn: Lsn) {
+    /// Becomes a new member that keeps the old one's state, if that is complete, and nothing else. Returns the old
+    /// one's entries.
+    pub(in crate::store) fn recreate(&mut self, id: MemberId, created_lsn: Lsn) -> Vec<Accepted> {
         assert!(self.may_be_recreated() && id != self.id, "an identity never comes back");
+        let gone = self.drop_accepted();
         let whole = self.own_state().is_some() && self.released == self.state_slot;
-        if !whole {
+        if !whole || self.stopped || self.has_unchosen {
             *self = MemberState::new(id, MemberRole::Log, created_lsn, None);
-            return;
+            return gone;
         }
         (self.id, self.created_lsn) = (id, created_lsn);
         (self.promised, self.lost) = (Ballot(0), false);
+        self.restart_log();
+        // The checkpoint under way must not expect the old member's entries in the new one's log.
+        self.frozen.last = self.frozen.last.min(self.frozen.chosen);
+        gone
     }
 
     /// Fixes what the checkpoint that begins now stores.
@@ -510,6 +535,7 @@ impl MemberState {
             trimmed: self.trimmed,
             last: self.positions.last(),
             configurations: configurations.copied().collect(),
+            has_unchosen: self.has_unchosen,
         };
     }
 

@@ -19,7 +19,9 @@ use std::collections::BTreeSet;
 use forebay_core::changes::{Search, rows};
 use forebay_core::digest::Digest;
 use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
-use forebay_core::paxos::{ConfigurationAt, Held, MemberId, MemberRole, Recovered};
+use forebay_core::paxos::{
+    ConfigurationAt, EntryKind, Handle, Held, MemberId, MemberRole, Recovered,
+};
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
 
@@ -334,7 +336,7 @@ impl Groups {
         lost.map(|(group, member)| LostMember {
             group: self.id(group),
             member: member.id,
-            configuration: member.newest_configuration(),
+            configuration: member.configuration_after(member.released()),
         })
     }
 
@@ -343,6 +345,35 @@ impl Groups {
         self.faulty_members()
             .filter(|(_, member)| member.lost)
             .map(|(group, member)| (group, member.id))
+    }
+
+    /// Whether [`Store::apply_unchosen`](crate::store::Store::apply_unchosen) has changed the member's state.
+    #[must_use]
+    pub fn has_unchosen(&self, group: GroupOrdinal) -> bool {
+        self.get(group).member.as_ref().is_some_and(|member| member.has_unchosen)
+    }
+
+    /// The newest origin in the member's log, or 0 if it is unknown, and the last slot that may have been chosen. Of
+    /// a group's members, the one with the highest pair has the most chosen entries.
+    #[must_use]
+    pub fn log_end(&self, group: GroupOrdinal, memtable: &Memtable) -> (Ballot, Slot) {
+        let member = self.member(group);
+        if member.keeps_state() && !member.stopped && member.applied() < member.released() {
+            return (Ballot(0), member.applied());
+        }
+        let mut end = (member.released_origin().plain(), member.released());
+        for entry in member.accepted() {
+            let is_held = match entry.handle {
+                Handle::NONE => entry.kind != EntryKind::Unknown,
+                handle => memtable.staged().find(handle).is_some_and(|it| !it.discarded),
+            };
+            // What an older leader has left behind a newer leader's entries was never chosen.
+            if !is_held || entry.ballot < end.0 {
+                break;
+            }
+            end = (end.0.max(entry.origin), end.1.next());
+        }
+        end
     }
 
     /// The group's member, and the last configuration that it has accepted.

@@ -204,8 +204,9 @@ impl Opening {
             // The writer never creates a member beside one that votes.
             return Err(undecodable(record));
         }
-        member.recreate(create.member, record.lsn);
+        let gone = member.recreate(create.member, record.lsn);
         (state.payload, state.changed) = (create.payload.to_vec(), true);
+        self.let_go(gone);
         Ok(true)
     }
 
@@ -409,10 +410,8 @@ impl Opening {
     /// Whether every group here has other members to recover from. If no group is known, the lost WAL may have
     /// had any, so this holds only for a shard that has seen peers.
     pub(super) fn has_peers(&self) -> bool {
-        // A replayed split may leave an orphan, and a replayed drop a group of one. Neither has data to keep. But the
-        // checkpoint's groups return without the WAL, and need a member that can be marked as lost.
-        let is_gone = |it: &GroupState| it.dropped && (it.member.is_some() || !it.in_catalog);
-        self.has_members() && self.groups.iter().all(|(_, it)| it.has_others() || is_gone(it))
+        // A replayed split may leave an orphan, and a replayed drop a group of one. Neither has data to keep.
+        self.has_members() && self.groups.iter().all(|(_, it)| it.has_others() || it.dropped)
     }
 
     /// Whether any group here has other members.
@@ -420,16 +419,22 @@ impl Opening {
         self.has_heard_others || self.groups.iter().any(|(_, state)| state.has_others())
     }
 
-    /// Abandons the WAL and marks all members as lost. The caller has replayed nothing into this opening.
+    /// Abandons the WAL and marks all members as lost. They keep what was replayed (**Rule (whole disk)**): the
+    /// WAL up to any batch is what a crash at that moment would have left.
     pub(super) fn lose_log(&mut self, damage: &LogDamage) -> RecoveredLog {
         let recovered =
             RecoveredLog::after_loss(&self.config.log, self.superblock.log_start.lsn, damage);
-        for (_, state) in self.groups.iter_mut() {
+        self.overlay.set_generation_bytes_max(self.config.overlay_generation_bytes);
+        let mut gone = Vec::new();
+        self.members = 0;
+        for (_, state) in self.groups.iter_mut().filter(|(_, state)| !state.dropped) {
             let member = state.member.as_deref_mut().expect("every group has peers");
-            member.lose_log();
-            state.changed = true;
+            gone.extend(member.lose_log());
+            // The checkpoint that follows records a split's child.
+            (state.changed, state.birth) = (true, None);
             self.members += 1;
         }
+        self.let_go(gone);
         let lsn: Lsn = recovered.point.lsn;
         self.superblock.log_start = recovered.point;
         self.superblock.history_bytes = 0;

@@ -2,19 +2,18 @@
 
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::liveness::Peer;
-use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
+use forebay_core::paxos::{Az, Configuration, ConfigurationAt, EntryKind, MemberId};
 use forebay_core::time::Nanos;
 
 use super::{BlockingDisk, OpenError, compat};
+use crate::block::DiskOp;
 use crate::log::{AppendError, LogFailed, RecordHeader, RecordKind, opening_block};
 use crate::store::checkpoint::first_blocks;
-use crate::store::groups::GroupState;
+use crate::store::groups::{Accepted, GroupState};
 use crate::store::wal::Append;
-use crate::store::{GroupOrdinal, Store};
+use crate::store::{GroupOrdinal, Store, Work};
 
-/// Turns without anything to do for the disk, after which a first checkpoint is not going to come.
-const IDLE_TURNS_MAX: u32 = 1_000;
-/// The same for space in the WAL.
+/// Turns without progress, after which space in the WAL or on the disk is not going to come.
 const WAIT_TURNS_MAX: u32 = 10_000;
 
 impl Store {
@@ -44,24 +43,6 @@ impl Store {
         }
         while self.checkpointer.number() == 0 {
             self.turn_blocking(disk, now)?;
-        }
-        Ok(())
-    }
-
-    /// Writes the checkpoint that records the lost members, before the shard serves.
-    pub(super) fn checkpoint_log_loss(
-        &mut self,
-        disk: &mut dyn BlockingDisk,
-        now: Nanos,
-    ) -> Result<(), OpenError> {
-        self.repair.count_log_range();
-        let (before, mut idle) = (self.checkpointer.number(), 0);
-        self.checkpointer.schedule.demand();
-        while self.checkpointer.number() == before {
-            idle = if self.turn_blocking(disk, now)? { 0 } else { idle + 1 };
-            if idle > IDLE_TURNS_MAX {
-                return Err(OpenError::NoRoomForLoss);
-            }
         }
         Ok(())
     }
@@ -167,15 +148,81 @@ impl Store {
     ) -> Result<bool, OpenError> {
         let mut begun = Vec::new();
         self.turn(now, &mut begun);
-        let any = !begun.is_empty();
-        for op in begun {
-            let done = disk.carry_out(op);
-            let result = done.result;
-            self.disk_done(done, now);
-            if self.disk.has_failed() {
-                result?;
-            }
+        carry_out(self, begun, disk, now)
+    }
+}
+
+/// Writes the checkpoint that records the lost members, with all that they have replayed, before the shard serves.
+pub(super) fn checkpoint_log_loss(
+    store: &mut Store,
+    disk: &mut dyn BlockingDisk,
+    now: Nanos,
+) -> Result<(), OpenError> {
+    store.repair.count_log_range();
+    log_accepted_again(store, disk, now)?;
+    let (before, mut blocked) = (store.checkpointer.number(), 0);
+    // An empty checkpoint would store the new WAL's position with the old members.
+    store.checkpointer.schedule.skip_clearing();
+    while store.checkpointer.number() == before {
+        store.turn_blocking(disk, now)?;
+        if store.checkpointer.is_blocked() {
+            // No time passes here, and only a second read shows that a page is corrupt.
+            store.pages.expire_failures(Nanos(u64::MAX));
+            blocked += 1;
         }
-        Ok(any)
+        if blocked > WAIT_TURNS_MAX {
+            return Err(OpenError::NoRoomForLoss);
+        }
+    }
+    Ok(())
+}
+
+/// Executes the store's disk operations. Returns whether there were any.
+fn carry_out(
+    store: &mut Store,
+    begun: Vec<DiskOp>,
+    disk: &mut dyn BlockingDisk,
+    now: Nanos,
+) -> Result<bool, OpenError> {
+    let any = !begun.is_empty();
+    for op in begun {
+        let done = disk.carry_out(op);
+        let result = done.result;
+        store.disk_done(done, now);
+        if store.disk.has_failed() {
+            result?;
+        }
+    }
+    Ok(any)
+}
+
+/// Appends the lost members' unapplied entries to the new WAL. It runs no whole turn, because a checkpoint that began
+/// meanwhile would give up the old WAL too early.
+fn log_accepted_again(
+    store: &mut Store,
+    disk: &mut dyn BlockingDisk,
+    now: Nanos,
+) -> Result<(), OpenError> {
+    let mut appends = Vec::new();
+    for (group, member) in store.groups.live_members() {
+        for (slot, entry) in (member.released().0 + 1..).map(Slot).zip(member.accepted()) {
+            let Accepted { ballot, origin, handle, kind, .. } = *entry;
+            let at = member.configurations.iter().find(|at| at.slot == slot);
+            let configuration = at.map(|at| Box::new(at.configuration));
+            let append = Append::Entry { slot, ballot, origin, kind, handle, configuration };
+            appends.extend((kind != EntryKind::Unknown).then_some((group, append)));
+        }
+    }
+    appends.into_iter().for_each(|(group, append)| store.append_or_queue(group, append));
+    loop {
+        store.append_queued();
+        let Store { wal, marks, checkpointer, disk: queue, .. } = store;
+        let (mut work, mut begun) = (Work::default(), Vec::new());
+        wal.seal(now, &mut work, queue);
+        marks.step(now, &mut work, wal, checkpointer, queue);
+        queue.hand_out(&mut begun, now);
+        if !carry_out(store, begun, disk, now)? {
+            return Ok(());
+        }
     }
 }

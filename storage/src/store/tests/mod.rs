@@ -21,6 +21,7 @@ mod fallback;
 mod full;
 mod groups;
 mod ids;
+mod lost_wal;
 mod marks;
 mod member;
 mod model;

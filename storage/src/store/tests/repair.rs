@@ -6,7 +6,7 @@
 //!
 //! *Log*: one bit at every kind of place of a log whose shard has nothing but members. What may become
 //! of it: nothing, if no recovery needs the place; slots that are unknown; or a lost member, whose state
-//! is the truth at the slot of the last checkpoint, and whose place a new one takes.
+//! is the truth at a chosen slot, and whose place a new one takes.
 
 use forebay_core::ids::Ballot;
 use forebay_core::paxos::{At, Configuration, MemberId, MemberRole, RoleName};
@@ -394,7 +394,7 @@ fn a_group_of_one_on_the_shard_keeps_its_log_from_being_given_up() {
 }
 
 #[test]
-fn members_that_only_a_lost_log_knew_are_gone_and_the_shard_serves_again() {
+fn a_member_that_only_a_corrupt_log_knew_is_lost_and_the_shard_serves_again() {
     let mut three = Three::new(14, [MemberRole::Storage; NODES]);
     three.run(12, false);
     let (config, node) = (three.config, &three.nodes[0]);
@@ -411,7 +411,7 @@ fn members_that_only_a_lost_log_knew_are_gone_and_the_shard_serves_again() {
             continue;
         }
         lost += 1;
-        assert_eq!((store.groups.iter().count(), store.groups.lost_members().count()), (0, 0));
+        assert_eq!((store.groups.members().count(), store.groups.lost_members().count()), (0, 1));
         let descriptor = MemberDescriptor {
             group: GROUP,
             member: MemberId(77),

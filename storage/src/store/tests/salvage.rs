@@ -108,9 +108,9 @@ fn alone(config: StoreConfig, seed: u64) -> Rig {
 }
 
 /// Every operation is a place to crash at, before and after it.
-struct Crashing<'a> {
-    disk: &'a mut SimDisk,
-    images: Vec<SimDisk>,
+pub(super) struct Crashing<'a> {
+    pub(super) disk: &'a mut SimDisk,
+    pub(super) images: Vec<SimDisk>,
 }
 
 impl BlockingDisk for Crashing<'_> {

@@ -12,7 +12,7 @@ use super::*;
 use crate::sim_disk::CrashOptions;
 
 /// A small shard's member with eight items, chosen and in a checkpoint.
-fn with_a_checkpoint(seed: u64) -> Watch {
+pub(super) fn with_a_checkpoint(seed: u64) -> Watch {
     let mut watch = Watch::new(tiny(), MemberRole::Storage, seed, 0);
     watch.promise(17);
     watch.accept(17, 1, &[100, 900, 50, 2500, 30, 400, 60, 300]);
@@ -36,7 +36,7 @@ fn split_at_cut() -> Split {
 }
 
 /// Accepts a split in the slot after `last`, under ballot 17.
-fn accept_split(watch: &mut Watch, last: u64) -> Split {
+pub(super) fn accept_split(watch: &mut Watch, last: u64) -> Split {
     accept(watch, last, split_at_cut())
 }
 
@@ -53,7 +53,13 @@ fn accept(watch: &mut Watch, last: u64, split: Split) -> Split {
 }
 
 /// A put in the child's first slot.
-fn write_to_child(store: &mut Store, child: GroupOrdinal, slot: Slot, key: &[u8], item: &[u8]) {
+pub(super) fn write_to_child(
+    store: &mut Store,
+    child: GroupOrdinal,
+    slot: Slot,
+    key: &[u8],
+    item: &[u8],
+) {
     store.persist_promise(child, PersistId(1), Ballot(33));
     let handle: Handle = store.stage(child, key, Some(item)).expect("room");
     store.persist_entries(child, PersistId(2), Ballot(33), (slot, slot), |_| AcceptedEntry {
@@ -73,7 +79,7 @@ fn occupy_child(store: &mut Store, split: &Split) {
     store.create_member(another).expect("there is room");
 }
 
-fn halves(items: &Items) -> (Items, Items) {
+pub(super) fn halves(items: &Items) -> (Items, Items) {
     let mut lower = items.clone();
     let upper = lower.split_off(&cut());
     (lower, upper)
@@ -287,7 +293,9 @@ fn an_orphan_or_a_dropped_group_of_one_keeps_no_rolled_back_shard_from_starting(
         rig.store.compare_with(Peer(2), seen);
         rig.settle();
         rig.cold_start();
-        assert_eq!(Vec::from_iter(rig.store.groups.lost_members().map(|it| it.group)), [GROUP]);
+        let lost = Vec::from_iter(rig.store.groups.lost_members().map(|it| it.group));
+        // The other one is the member that occupies the child.
+        assert_eq!((lost[0], lost.len()), (GROUP, 1 + usize::from(has_orphan)));
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use forebay_core::ids::GroupId;
 use forebay_storage::store::GroupOrdinal;
 
-use super::{reports, running};
+use super::reports;
 use crate::partition::Blocked;
 use crate::recover::{RecoverStep, ReplicaDetails};
 use crate::shard::groups::Groups;
@@ -23,8 +23,8 @@ impl ChosenTimes {
         step: &RecoverStep,
     ) -> Result<(), Blocked> {
         if let RecoverStep::Force { replica: id, .. } = step
-            && let Some((group, replica)) = running(groups, *id)
-            && replica.survivors().is_none()
+            && let Some(group) = reports::find(groups, *id)
+            && !is_forced(groups, group)
         {
             let details = self.inspect(groups, group)?;
             self.0.insert(id.group, (details.chosen_micros, details.current_micros));
@@ -40,7 +40,7 @@ impl ChosenTimes {
         let details = reports::inspect(groups, group)?;
         let (stored, replica) =
             (&groups.store.groups, groups.cluster().and_then(|it| it.replica(group)));
-        if replica.is_some_and(|it| it.survivors().is_some()) {
+        if is_forced(groups, group) {
             let (chosen_micros, current_micros) =
                 self.0.get(&stored.id(group)).copied().unwrap_or_default();
             return Ok(ReplicaDetails { chosen_micros, current_micros, ..details });
@@ -65,6 +65,12 @@ impl ChosenTimes {
         }
         Ok(ReplicaDetails { chosen_micros, current_micros, ..details })
     }
+}
+
+/// Whether the replica may have applied entries that were never chosen.
+fn is_forced(groups: &Groups, group: GroupOrdinal) -> bool {
+    let replica = groups.cluster().and_then(|it| it.replica(group));
+    replica.is_some_and(|it| it.survivors().is_some()) || groups.store.groups.has_unchosen(group)
 }
 
 /// Whether no recovery has begun since the replica's last seal.

@@ -101,6 +101,32 @@ impl System {
         Ok(Some(Done))
     }
 
+    /// Applies the rest of a replica's log, without a vote. The step ends with a checkpoint, so that a restart does not
+    /// change the items while they are copied.
+    fn apply_own_log(&mut self, groups: &mut Groups, id: ReplicaId) -> Option<RecoverAnswer> {
+        let group = reports::find(groups, id)?;
+        let (store, replication) = (&mut groups.store, groups.replication.as_deref_mut()?);
+        if !store.has_rows(group) || store.groups.is_stopped(group) {
+            return None;
+        }
+        if store.groups.log_end(group, &store.memtable).1 > store.groups.applied_slot(group) {
+            let is_running = replication.has_member(group);
+            if is_running && replication.leads(group) || !store.apply_unchosen(group) {
+                return Some(later("the replica to stop"));
+            }
+            if is_running {
+                replication.remove(group);
+                self.group_gone(groups, group);
+            }
+        }
+        let stats = groups.store.groups.stats(group);
+        if groups.store.groups.has_unchosen(group) && stats.checkpoint_slot < stats.applied_slot {
+            groups.store.checkpointer.want();
+            return Some(later("a checkpoint"));
+        }
+        Some(Done)
+    }
+
     fn restore_keys(
         &self,
         groups: &mut Groups,
@@ -248,6 +274,9 @@ impl Control {
         let answer = match step {
             RecoverStep::Create { record, definition } => {
                 self.system.create_unreleased(groups, &record, &definition.0)?
+            }
+            RecoverStep::Force { replica, survivors, .. } if survivors.is_empty() => {
+                self.system.apply_own_log(groups, replica)
             }
             RecoverStep::Force { replica, survivors, seen } => {
                 force(groups, replica, &survivors, seen)

@@ -93,6 +93,7 @@ fn report(
     let has_state =
         groups.store.has_rows(group) && (applied > Slot(0) || trimmed == Slot(0)) && !is_corrupt;
     let (figures, partition) = (replica.map(Replica::figures), groups.partition(group));
+    let log_end = stored.log_end(group, &groups.store.memtable);
     Some(ReplicaReport {
         id: ReplicaId { group: stored.id(group), member, peer: groups.me() },
         table,
@@ -104,7 +105,8 @@ fn report(
         promised: figures.map_or(Ballot(0), |it| it.promised),
         trimmed: replica.map_or(trimmed, Replica::gone),
         is_corrupt,
-        last: figures.map_or(applied, |it| it.last_slot),
+        last: figures.map_or(log_end.1, |it| it.last_slot),
+        log_end: Some(log_end),
         applied: has_state.then_some(applied),
         revision: partition.and_then(|it| it.changes.base()).map_or(0, |it| it.revision),
         transactions: partition.map_or(Vec::new(), |it| overdue(&it.locks, groups.unix_micros())),
