@@ -614,6 +614,14 @@ impl Node {
         }
     }
 
+    /// The keys that `forebay recover` would find in this shard's storage replicas, while it does not run.
+    pub(super) fn salvaged_keys(&mut self) -> Vec<Vec<u8>> {
+        let (config, id, disk) = (self.store_config(), self.id(), &mut self.disk);
+        let salvage = store::Salvage::read(config, id, disk, &mut |_| {}).expect("it is intact");
+        let groups = salvage.groups().filter(|it| it.log_only_after.is_none());
+        groups.flat_map(|it| salvage.items(it.group, disk)).map(|(key, _)| key).collect()
+    }
+
     /// Does what `forebay recover` does to a shard of a standalone node that does not run, and has this global table.
     pub(super) fn recover(&mut self, table: &str, now: u64) -> Result<(), OpenError> {
         let (config, old_id) = (self.store_config(), node_id(self.place(), self.life));

@@ -78,6 +78,7 @@ forebay_core::catches! {
     Bug::WriteWhileLeaving => by_seed(departures, 0, "during its removal"),
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
+    Bug::KeepOnlyCheckpoint => by_seed(losses, 7, "which was on a disk"),
     Bug::DeletionAwaitsAll => by_seed(sick_node, 0, "does not end"),
     Bug::ConfirmDropUnderLease => by_seed(sick_node, 8, "whose name is free"),
     Bug::ForgetLongestLease => by_seed(far_zones, 5, "hold the lease"),

@@ -89,6 +89,13 @@ fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
 }
 
 #[test]
+fn a_recovery_after_all_nodes_were_put_back_keeps_every_write_that_is_on_a_disk() {
+    clean_until((1, 8), (7..100).step_by(8).map(runs::losses), |all| {
+        sum(all, |it| it.put_back) > 0 && sum(all, |it| it.recovered_ranges) > 0
+    });
+}
+
+#[test]
 fn regions_that_are_cloned_put_back_and_recovered_end_with_the_clients_items() {
     let stats = clean(&Options { nodes: 3, ..runs::rollbacks(1) });
     assert!(stats.put_back >= 3 && stats.regions.items > 100, "{stats:?}");

@@ -30,6 +30,8 @@ pub(super) struct Ledger {
     /// Each with the time of its report.
     losses: Vec<(Loss, u64)>,
     missing: BTreeSet<Vec<u8>>,
+    /// The keys on the disks that were last put back.
+    on_disks: BTreeSet<Vec<u8>>,
 }
 
 impl Ledger {
@@ -54,7 +56,22 @@ impl Ledger {
         }
     }
 
-    /// Only reported writes may be missing, and they stay so.
+    /// Takes the keys that a salvage finds in all nodes' snapshots, the first of which was taken at `first_micros`.
+    pub(super) fn note_disks(
+        &mut self,
+        keys: Vec<Vec<u8>>,
+        first_micros: u64,
+    ) -> Result<(), String> {
+        self.on_disks = BTreeSet::from_iter(keys);
+        let earlier = self.writes.iter().filter(|(_, (_, at))| at + SKEW_MICROS < first_micros);
+        let mut keys = earlier.map(|(key, _)| key).filter(|key| !self.missing.contains(*key));
+        match keys.find(|key| !self.on_disks.contains(*key)) {
+            Some(key) => Err(format!("no snapshot's salvage has the write {}", name(key))),
+            None => Ok(()),
+        }
+    }
+
+    /// Only reported writes that no disk had may be missing, and they stay so.
     pub(super) fn audit(&mut self, items: &Rows) -> Result<(), String> {
         if let Some(key) = self.missing.iter().find(|key| items.contains_key(*key)) {
             return Err(format!("the lost write {} is back", name(key)));
@@ -62,6 +79,9 @@ impl Ledger {
         for (key, (sent, acknowledged)) in
             self.writes.iter().filter(|(key, _)| !items.contains_key(*key))
         {
+            if self.on_disks.contains(key) && !self.missing.contains(key) {
+                return Err(format!("the recovery has lost {}, which was on a disk", name(key)));
+            }
             let covers = |(loss, reported): &(Loss, u64)| {
                 loss.range.contains(key)
                     && sent < reported

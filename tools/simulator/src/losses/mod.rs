@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The table has an index and a stream, and in three of four runs an archive. In two of those, the lost nodes are only
-//! [cut off](cut_off), and go on archiving. The run has no plan of faults, and none of the other runs' clients.
+//! [cut off](cut_off), and go on archiving. In every eighth run, all nodes are put back from [snapshots] instead. The run
+//! has no plan of faults, and none of the other runs' clients.
 
 pub(crate) mod archiver;
 mod backups;
@@ -14,6 +15,7 @@ mod cut_off;
 mod ledger;
 mod model;
 mod restores;
+mod snapshots;
 mod users;
 mod writers;
 mod zones;
@@ -87,9 +89,13 @@ impl Script<'_> {
         self.lose_zone()?;
         for _ in 0..(self.world.options.nanos / LOSS_NANOS).max(1) {
             let began_micros = unix_micros(self.world.now);
-            self.lose_quorum()?;
-            self.split_cut_off();
-            self.recover()?;
+            if self.world.options.puts_all_back() {
+                self.put_all_back_and_recover()?;
+            } else {
+                self.lose_quorum()?;
+                self.split_cut_off();
+                self.recover()?;
+            }
             self.desk.borrow_mut().ledger.end_outage(began_micros, unix_micros(self.world.now));
             self.split_after_recovery()?;
             self.bring_back()?;
@@ -349,7 +355,7 @@ impl Script<'_> {
                 topology: list.clone(),
                 nodes: nodes.iter().filter(|it| it.is_lost).map(Node::node_id).collect(),
                 drives: failed.map(|it| (it.node_id(), drive_of(it))).collect(),
-                may_start_empty: true,
+                may_start_empty: !self.world.options.puts_all_back(),
                 archive: None,
             });
         for node in &mut self.world.nodes {
