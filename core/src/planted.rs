@@ -138,6 +138,10 @@ bugs! {
         RebuildAtOnce,
         /// A zone counts as lost after half of the rebuild delay.
         ShareZoneEarly,
+        /// Voters share a zone although `share_zones` is off.
+        ShareZoneUnasked,
+        /// A lost voter is removed although the remaining ones then have a quorum in one zone.
+        LeaveQuorumInZone,
         /// A router sends eventually consistent reads without a bound on their staleness.
         ReadAnyReplica,
         /// A follower takes an acknowledgement that has overtaken queued entries as proof that it is up to date.

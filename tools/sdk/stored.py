@@ -99,7 +99,7 @@ class Site(ExitStack):
         assert line.startswith("ready "), self.log()
         return dict(field.split("=") for field in line.split()[1:])
 
-    def configure(self, drives, az=0, host=None, more=""):
+    def configure(self, drives, az=0, host=None, more="", cluster=""):
         """The arguments that start a node with a shard on each drive. Without `host`, it finds its own ports."""
         native, peer = (f"{host}:4700", f"{host}:4800") if host else ["127.0.0.1:0"] * 2
         data = [str(self.path / it) for it in drives]
@@ -112,7 +112,7 @@ class Site(ExitStack):
             log_segments = 4
             pin_cores = false
             insecure = true
-            cluster = {{ peer = "{peer}", az = {az}, rebuild_after_seconds = 5, stop_wait_seconds = 0 }}
+            cluster = {{ peer = "{peer}", az = {az}, rebuild_after_seconds = 5, stop_wait_seconds = 0{cluster} }}
             {more}""")
         return "node", "--config", f"{drives[0]}.toml"
 

@@ -126,7 +126,8 @@ def begin_jobs(site, node, client, facts):
 def replaced(site, version, facts):
     """`forebay recover --replace` makes a new cluster of node b, which supersedes node a. From format 16 on, a zone was lost before."""
     zones = {"a": 0, "b": 1, "c": 2} | ({"d": 0} if version >= 16 else {})
-    configurations = [site.configure([name], az, host) for (name, az), host in zip(zones.items(), HOSTS)]
+    sharing = ", share_zones = true" if version >= 16 else ""
+    configurations = [site.configure([name], az, host, cluster=sharing) for (name, az), host in zip(zones.items(), HOSTS)]
     nodes, client = found(site, facts, configurations)
     if version >= 16:
         kill(nodes[2])

@@ -1,5 +1,5 @@
-//! `gameday --lost-zone`: five nodes lose zone 3 for good, and one more node after the rebuild. No command repairs
-//! anything.
+//! `gameday --lost-zone`: five nodes with `share_zones` lose zone 3 for good, and one more node after the rebuild. No
+//! command repairs anything.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,7 +28,11 @@ const OPERATIONS_PER_SECOND: u64 = 300;
 
 pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), BenchError> {
     eprintln!("seed {seed}: starting {NODES} nodes in {ZONES} zones");
-    let region = Region { rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS), ..Region::default() };
+    let region = Region {
+        rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),
+        shares_zones: true,
+        ..Region::default()
+    };
     let mut site = Site::start(data_dir, NODES, None, region)?;
     let tables = open_tables(runtime, &site)?;
     let traffic = Traffic::start(runtime, &tables, OPERATIONS_PER_SECOND, seed);

@@ -43,7 +43,8 @@
 //! Invariants of [`Configuration`]: ids, numbers and shards are distinct. At least one member is a
 //! storage replica. Learners are log replicas. If the cluster has three or more AZs, no third voter
 //! is added to one. The system group's leader is stricter, because it knows which AZs are usable: it
-//! lets two voters share an AZ only during a move, or while fewer than three AZs are usable.
+//! lets two voters share an AZ only while the group has four. With the setting `share_zones`, it
+//! also does so while fewer than three AZs are usable.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -361,6 +362,12 @@ impl Configuration {
     /// Whether the voters for which `votes` returns true are a majority.
     pub fn has_quorum(&self, votes: impl Fn(&Member) -> bool) -> bool {
         self.voters().filter(|member| votes(member)).count() >= self.quorum()
+    }
+
+    /// Whether the voters of one AZ are a quorum, so that an entry can be chosen without a copy in a second AZ.
+    #[must_use]
+    pub fn has_quorum_in_one_zone(&self) -> bool {
+        self.voters().any(|one| self.has_quorum(|other| other.az == one.az))
     }
 
     /// The highest value that a quorum has reached. `T::default()` must be the lowest value.

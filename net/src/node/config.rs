@@ -241,7 +241,8 @@ pub struct NodeConfig {
     pub rebuild_after_seconds: Option<u32>,
     /// Members and leads are spread over the nodes without being asked, where this one decides that.
     pub balance: bool,
-    /// Two replicas of a group may share a zone while another zone is lost, where this node decides that.
+    /// Two replicas of a group may share a zone while another zone is lost, where this node decides that. Acknowledged
+    /// writes may then be in that zone only.
     pub share_zones: bool,
     /// A node that is told to stop waits so long at most until its groups can go on without it.
     pub stop_wait_seconds: u32,
@@ -323,7 +324,7 @@ impl NodeConfig {
             replace_after_seconds: (DEAD_AFTER_NANOS / Nanos::PER_SECOND) as u32,
             rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),
             balance: true,
-            share_zones: true,
+            share_zones: false,
             stop_wait_seconds: STOP_WAIT_SECONDS,
             cluster: None,
             cluster_id: None,

@@ -174,11 +174,12 @@ impl Member {
     }
 
     /// Whether its group, which it leads, may remove this one: it has no vote, or its state is gone, or it is silent or
-    /// stalled, or three others that are reached have the state (**Rule (membership)**).
+    /// stalled, or three others that are reached have the state (**Rule (membership)**). One of four voters may also
+    /// lose its vote to another in its zone, if that costs no copy of the data (**Rule (two zones)**).
     fn check_removal(
         &self,
         known: &Configuration,
-        id: MemberId,
+        (id, is_demoted): (MemberId, bool),
         (liveness, conditions): (&Liveness, &Conditions),
         now: Nanos,
     ) -> Result<(), String> {
@@ -203,8 +204,12 @@ impl Member {
             let reached = liveness.reaches(other.peer, now) && self.replica.may_promote(other.id);
             other.role == MemberRole::Storage && (other.id == self.id || reached)
         };
-        let others = known.members().iter().filter(|other| other.id != id);
-        let is_spared = others.filter(has_state).count() >= MEMBERS_WANTED
+        let others = known.members().iter().filter(|other| other.id != id).filter(has_state);
+        let is_second_in_zone = known.votes() > MEMBERS_WANTED
+            && (is_demoted || removed.role == MemberRole::Log)
+            && others.clone().any(|other| other.az == removed.az);
+        let is_spared = others.count() >= MEMBERS_WANTED
+            || is_second_in_zone
             || self.may_displace(known, id, liveness, now)
             || conditions.does_without(known, removed.peer, liveness, now);
         if is_spared || planted::has(Bug::RemoveNeeded) || self.watched.is_lost(id, now) {
@@ -359,7 +364,8 @@ impl Members {
             ));
         };
         if let Change::Remove { id } | Change::Demote { id } = change {
-            member.check_removal(&known.configuration, id, (at.liveness, conditions), now)?;
+            let leaver = (id, matches!(change, Change::Demote { .. }));
+            member.check_removal(&known.configuration, leaver, (at.liveness, conditions), now)?;
         }
         // **Rule (one vote per node).**
         let other_voter = match change {

@@ -9,7 +9,7 @@
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
-use forebay_core::paxos::{Configuration, Member as ConfiguredMember, MemberRole};
+use forebay_core::paxos::{Member as ConfiguredMember, MemberRole};
 use forebay_core::time::Nanos;
 
 use super::member::{Member, Members};
@@ -70,10 +70,6 @@ type Finding = (Cause, Option<Peer>);
 /// The complete replicas that a group needs to survive the loss of one.
 const SURVIVING_COPIES: usize = 2;
 
-fn has_quorum_in_one_zone(configuration: &Configuration) -> bool {
-    configuration.voters().any(|one| configuration.has_quorum(|other| other.az == one.az))
-}
-
 impl Risks {
     pub(super) fn update<'a>(
         &'a mut self,
@@ -95,7 +91,7 @@ impl Risks {
             let Some(configuration) = known.map(|known| &known.configuration) else { continue };
             let is_replicated = configuration.votes() > 1;
             groups_in_one_zone +=
-                u64::from(has_zones && is_replicated && has_quorum_in_one_zone(configuration));
+                u64::from(has_zones && is_replicated && configuration.has_quorum_in_one_zone());
             // A cluster that has always been small does not expect a group of one to survive a loss.
             if is_replicated || expects_three {
                 let causes = causes_of(members, member, None, copies_min, now);

@@ -105,6 +105,8 @@ pub(crate) struct Region {
     pub(crate) has_losses: bool,
     /// None: an absent node's replicas are rebuilt as soon as they are replaced.
     pub(crate) rebuild_after_seconds: Option<u64>,
+    /// Its nodes have the setting `share_zones`.
+    pub(crate) shares_zones: bool,
 }
 
 /// A running cluster whose nodes can lose power. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
@@ -196,7 +198,8 @@ impl Site {
         let stop_wait = if self.limits_stop_wait { "stop_wait_seconds = 5\n" } else { "" };
         let delay =
             self.region.rebuild_after_seconds.map(|it| format!("rebuild_after_seconds = {it}\n"));
-        let delay = delay.unwrap_or_default();
+        let sharing = if self.region.shares_zones { "share_zones = true\n" } else { "" };
+        let delay = delay.unwrap_or_default() + sharing;
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
         let seconds = if self.region.has_losses { LOSSES_ARCHIVE_INTERVAL.as_secs() } else { 1 };
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = {seconds}\n");

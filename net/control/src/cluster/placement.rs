@@ -32,7 +32,8 @@
 //! two votes as {A B C}, whereas {A B C d} would need the votes of all three live members. Also, with three AZs, each
 //! voter needs an AZ of its own, so a spare in C's AZ could not be added while C is a member. The spare goes into the
 //! dead member's AZ if possible, and onto the shard with the fewest members. It goes into another member's AZ only if
-//! fewer than three AZs are usable (module `zones`). Module `selection` chooses the shard.
+//! the operator allows that, and fewer than three AZs are usable (module `zones`). Module `selection` chooses the
+//! shard.
 //!
 //! **Healthy members** also move, to rebalance load or to *drain* a node, which means to move all replicas off it
 //! (module `moving`). [`balance`](super::balance) chooses those moves, after all lost replicas are replaced.
@@ -621,6 +622,9 @@ impl Placement {
             }
             // A learner has no vote, so removing it does not affect the quorum.
             let order = MemberStep::Remove { group: id, slot, member: lost.id };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        if let Some(order) = dead.and_then(|dead| self.keep_two_zones(leader, &report, dead.id)) {
             return Next::Order(leader, order, RETRY_NANOS);
         }
         let left = configuration.voters();

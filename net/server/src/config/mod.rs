@@ -473,8 +473,8 @@ mod tests {
     #[test]
     fn zones_are_shared_unless_the_file_turns_that_off() {
         let head = "data = \"d\"\ninsecure = true\n[cluster]\npeer = \"127.0.0.1:4800\"\n";
-        assert!(parse(head).unwrap().share_zones);
-        assert!(!parse(&format!("{head}share_zones = false")).unwrap().share_zones);
+        assert!(!parse(head).unwrap().share_zones);
+        assert!(parse(&format!("{head}share_zones = true")).unwrap().share_zones);
     }
 
     #[test]

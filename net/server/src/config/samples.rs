@@ -174,10 +174,10 @@ split_by_load = true
 # After this long, its data is copied too (but see `forebay admin maintenance`). Default: 600, or no delay if
 # replace_after_seconds is set.
 # rebuild_after_seconds = 600
-# When fewer than three zones have had a usable node for that long, groups get their third replica in the remaining
-# zones, and acknowledged writes may be in one zone only. If false, groups stay on two replicas until a third zone has
-# a node. Use the same value on all nodes.
-# share_zones = true
+# If false, groups run on two replicas while fewer than three zones have a usable node, so that every acknowledged
+# write is in two zones. If true, they get their third replica in the remaining zones after rebuild_after_seconds, and
+# the loss of a second zone can lose acknowledged writes. Use the same value on all nodes.
+# share_zones = false
 # Rebalance replicas and leadership across the nodes automatically, so that a new node gets its share.
 # rebuild_bytes_per_second limits the transfers. Use the same value on all nodes.
 # balance = true

@@ -1,4 +1,4 @@
-//! The source and the rate of the copy for a move.
+//! Moves: the source and the rate of the copy, and the demotion of a fourth voter.
 
 use forebay_core::message::peer::snapshot::PART_BYTES;
 
@@ -125,4 +125,25 @@ fn a_move_is_put_off_once_for_a_member_that_lacks_its_state() {
     world.run(1, false);
     assert_eq!(world.nodes[new].store.receiver.progress(), None);
     world.finish();
+}
+
+#[test]
+fn a_healthy_voter_is_demoted_only_if_it_is_one_of_four_and_shares_its_zone() {
+    let mut world = World::new([MemberRole::Storage; NODES], 5);
+    let leader = world.await_leader(true);
+    let (near, far) = (member((leader + 1) % NODES), member((leader + 2) % NODES));
+    let mut is_accepted = |change| {
+        world.run(100, false);
+        let (now, node) = (world.now, &mut world.nodes[leader]);
+        let slot = node.replication.lead(node.group).expect("it leads").2.slot;
+        node.replication.change(&mut node.store, node.group, slot, change, now).is_ok()
+    };
+    assert!(is_accepted(Change::SetAz { id: near, az: Az(leader as u16) }));
+    assert!(!is_accepted(Change::Demote { id: near }));
+    // The fourth voter never responds.
+    let peer = peer_of(NODES, ShardId(0));
+    assert!(is_accepted(Change::AddLogReplica { id: NEW, peer, az: Az(9) }));
+    assert!(!is_accepted(Change::Demote { id: far }));
+    assert!(!is_accepted(Change::Remove { id: near }), "the group needs its data");
+    assert!(is_accepted(Change::Demote { id: near }));
 }

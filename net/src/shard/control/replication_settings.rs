@@ -31,7 +31,7 @@ impl Default for ReplicationSettings {
             accepts_plain_text: false,
             is_held: false,
             instance: Instance::default(),
-            shares_zones: true,
+            shares_zones: false,
         }
     }
 }

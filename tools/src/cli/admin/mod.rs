@@ -111,7 +111,7 @@ const DRAIN_EXAMPLES: &str = "Examples:
 
 The drain continues if you interrupt this command; repeat the command to see the progress. The cluster rejects a
 drain if the other nodes are down, too few, in too few zones or short of disk space: start them, or add a node
-first. The replicas of a zone's last node move to the other zones, unless `share_zones` is false. After the drain,
+first. The last node of one of three zones can be drained only with `share_zones = true`. After the drain,
 stop the node and remove it with `forebay admin forget`.";
 
 const MAINTENANCE_EXAMPLES: &str = "Examples:

@@ -197,7 +197,8 @@ const ALERTS: &[Alert] = &[
         "10m",
         "<groups_in_one_zone> > 0",
         "leads groups with two replicas in one zone, so acknowledged writes may be in that zone \
-         only. Start or add nodes in a third zone.",
+         only. The cause is `share_zones`, now or earlier, or a change of zones. Start or add nodes in a \
+         third zone, and the replicas move there.",
     ),
     soon(
         "ForebayConnectionsMax",

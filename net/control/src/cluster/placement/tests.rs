@@ -77,6 +77,8 @@ struct World {
     /// Whether the system leader's own links break too.
     deaf: bool,
     replace_after: u64,
+    /// The setting `share_zones`.
+    shares_zones: bool,
     now: Nanos,
     loses: bool,
     removed: usize,
@@ -108,6 +110,7 @@ impl World {
             watcher: None,
             deaf: false,
             replace_after,
+            shares_zones: false,
             topology,
             placement,
             groups: BTreeMap::new(),
@@ -268,6 +271,17 @@ impl World {
         configuration.is_learner(id) || others.filter(has_state).count() >= MEMBERS_WANTED
     }
 
+    /// Whether the change takes the vote from one of four voters that shares its zone, and costs no copy of the data.
+    fn is_second_in_zone(configuration: &Configuration, change: Change) -> bool {
+        let leaver = match change {
+            Change::Demote { id } => configuration.find(id),
+            Change::Remove { id } => configuration.find(id).filter(|it| it.role == MemberRole::Log),
+            _ => None,
+        };
+        let is_shared = |az| configuration.voters().filter(|it| it.az == az).count() > 1;
+        configuration.votes() > MEMBERS_WANTED && leaver.is_some_and(|it| is_shared(it.az))
+    }
+
     fn change(&mut self, to: Peer, group: GroupId, slot: Slot, change: Change) {
         let azs = self.topology.azs();
         let known = &self.groups[&group];
@@ -284,7 +298,9 @@ impl World {
         {
             assert_ne!(leads.id, id, "a leader hands over first");
             self.left += usize::from(!known.at.configuration.is_learner(id));
-        } else if let Change::Remove { id } | Change::Demote { id } = change {
+        } else if let Change::Remove { id } | Change::Demote { id } = change
+            && !World::is_second_in_zone(&known.at.configuration, change)
+        {
             let member = known.at.configuration.find(id).expect("it was planned with this slot");
             let silent = self.apart(node_of(to), node_of(member.peer));
             let lost = silent.is_none() && !self.works(known, member);
@@ -308,7 +324,13 @@ impl World {
         }
         let known = self.groups.get_mut(&group).unwrap();
         let changed = known.at.configuration.changed(change, azs);
-        known.at.configuration = changed.expect("no order breaks a rule");
+        let changed = changed.expect("no order breaks a rule");
+        let is_exempt = self.shares_zones
+            || azs < 3
+            || matches!(change, Change::SetAz { .. })
+            || known.at.configuration.has_quorum_in_one_zone();
+        assert!(is_exempt || !changed.has_quorum_in_one_zone(), "{change:?} leaves {changed:?}");
+        known.at.configuration = changed;
         known.listed.extend(known.at.configuration.members().iter().map(|member| member.id));
         known.at.slot = Slot(slot.0 + 1);
     }
@@ -443,7 +465,7 @@ impl World {
             let most = MEMBERS_WANTED + usize::from(self.left > 0 || self.placement.moves());
             assert!(members.len() <= most, "{id:?} grows: {members:?}");
             let azs: BTreeSet<Az> = group.at.configuration.voters().map(|m| m.az).collect();
-            // A new voter may share a zone with the one that leaves, and then another member may be lost.
+            // Voters may share a zone during a move, with `share_zones`, or after a node has changed its zone.
             let votes = group.at.configuration.votes().min(MEMBERS_WANTED);
             let shared = usize::from(self.placement.moves());
             assert!(self.topology.azs() < 3 || azs.len() + shared >= votes, "{id:?}: {members:?}");

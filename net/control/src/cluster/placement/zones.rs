@@ -1,5 +1,19 @@
-//! Placement after the loss of a zone. Having three replicas of a group takes priority over having the replicas in
-//! three different zones.
+//! Keeps every quorum in two zones, and places replicas after the loss of a zone.
+//!
+//! **Rule (two zones).** By default, placement orders no change after which the voters of one zone are a quorum. So
+//! every acknowledged write is durable in two zones, and a group runs on two replicas while its third zone is lost.
+//! Two voters share a zone only while the group has four, as at the end of a move within a zone. If a voter of another
+//! zone is lost at that moment, one of the two gives up its vote before the lost one is removed:
+//!
+//! ```text
+//!   {A A' B C}  C is lost ─► Demote A' ─► {A B C} a' ─► C is replaced ─► {A B D} a' ─► the move continues
+//! ```
+//!
+//! Responses could instead wait for a replica outside a shared zone. But that replica would have to hold the data,
+//! because a log replica trims what the shared zone has checkpointed. And the system group could not wait, because
+//! adding the node that ends the wait is one of its writes.
+//!
+//! **The setting `share_zones`** gives up that rule: three replicas of a group then take priority over three zones.
 //!
 //! ```text
 //!   zones 1 2 3      zone 3 has no usable node         zone 3 returns
@@ -25,12 +39,13 @@ use std::fmt;
 
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
-use forebay_core::paxos::{Configuration, Member, VOTERS_PER_AZ_MAX};
+use forebay_core::message::peer::{GroupReport, MemberStep};
+use forebay_core::paxos::{Change, Configuration, Member, MemberId, MemberRole, VOTERS_PER_AZ_MAX};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use super::{Placement, Seen, Topology, node_of, peer_of};
+use super::{MEMBERS_WANTED, Placement, Seen, Topology, node_of, peer_of};
 use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 use crate::cluster::nodes::zones::Shortage;
 
@@ -109,6 +124,7 @@ impl fmt::Display for Obstacle {
 impl Placement {
     /// Sets whether two voters of a group may share a zone while too few zones are usable (the setting `share_zones`).
     pub fn set_shares_zones(&mut self, shares_zones: bool) {
+        let shares_zones = shares_zones || planted::has(Bug::ShareZoneUnasked);
         if std::mem::replace(&mut self.zones.is_sharing_enabled, shares_zones) != shares_zones {
             self.apply_zone_facts();
         }
@@ -211,6 +227,37 @@ impl Placement {
         self.balance.zone_rule() != ZoneRule::Any
             && configuration.displaced_by(learner.id).is_none()
             && configuration.voters().filter(|it| it.az == learner.az).count() >= VOTERS_PER_AZ_MAX
+    }
+
+    /// **Rule (two zones).** The order that must precede the removal of the member `lost`, if the remaining voters
+    /// would have a quorum in one zone. It takes the vote from one of the two voters in that zone. A storage replica
+    /// stays as a learner, because the group needs its data until `lost` is replaced.
+    pub(super) fn keep_two_zones(
+        &self,
+        leader: Peer,
+        report: &GroupReport,
+        lost: MemberId,
+    ) -> Option<MemberStep> {
+        let (group, slot, configuration) = (report.group, report.at.slot, &report.at.configuration);
+        let is_safe_without = |id| {
+            let left = configuration.changed(Change::Remove { id }, 0);
+            left.is_ok_and(|it| !it.has_quorum_in_one_zone())
+        };
+        if self.zones.is_sharing_enabled
+            || self.balance.zone_rule() == ZoneRule::Any
+            || configuration.votes() <= MEMBERS_WANTED
+            || is_safe_without(lost)
+            || planted::has(Bug::LeaveQuorumInZone)
+        {
+            return None;
+        }
+        let surplus =
+            configuration.voters().filter(|it| it.peer != leader && is_safe_without(it.id));
+        let surplus = surplus.max_by_key(|it| (it.role == MemberRole::Log, it.number))?;
+        Some(match surplus.role {
+            MemberRole::Storage => MemberStep::Demote { group, slot, member: surplus.id },
+            MemberRole::Log => MemberStep::Remove { group, slot, member: surplus.id },
+        })
     }
 
     /// The reason why lost replicas are not being rebuilt, or None if nothing is known to prevent that. `is_alive`

@@ -14,16 +14,20 @@ const GIB: u64 = 1 << 30;
 
 impl World {
     fn in_zones(seed: u64, azs: &[u16], groups: usize) -> World {
+        World::with_sharing(true, seed, azs, groups)
+    }
+
+    fn with_sharing(shares_zones: bool, seed: u64, azs: &[u16], groups: usize) -> World {
         let mut world = World::new(seed, azs, groups);
-        world.loses = false;
+        (world.loses, world.shares_zones) = (false, shares_zones);
         world.change_system_leader();
         world
     }
 
-    /// The new leader shares zones, and does not rebalance.
+    /// The new leader does not rebalance.
     fn change_system_leader(&mut self) {
         self.plan_anew(false, &BTreeSet::new());
-        self.placement.set_shares_zones(true);
+        self.placement.set_shares_zones(self.shares_zones);
         self.placement.absences.rebuild_after_nanos = Some(DELAY_SECONDS * Nanos::PER_SECOND);
     }
 
@@ -440,6 +444,63 @@ fn groups_end_in_three_zones_and_never_have_three_voters_in_one_whatever_fails_o
     assert!(shared > enough, "{shared}");
 }
 
+/// `World::change` fails if an order leaves a quorum in one zone.
+#[test]
+fn a_voter_that_is_lost_while_two_of_four_share_a_zone_leaves_no_quorum_in_that_zone() {
+    let group = GroupId(0);
+    // The fourth voter is the target of a move, or the log replica that stood in for an absent node.
+    let preludes: [fn(&mut World); 2] = [
+        |it| it.placement.set_drains(&[0].into()),
+        |it| {
+            it.kill(0);
+            it.pass_with(10, 1);
+            it.down[0] = None;
+        },
+    ];
+    // The lost voter's replacement goes to a spare node, or to its own shard.
+    let losses: [fn(&mut World); 2] =
+        [|it| it.kill(2), |it| _ = it.groups.get_mut(&GroupId(0)).unwrap().held.remove(&Peer(512))];
+    for (prelude, loss) in preludes.into_iter().flat_map(|it| losses.map(|loss| (it, loss))) {
+        let mut world = World::with_sharing(false, 1, &[1, 2, 3, 1, 3], 1);
+        world.pass_with(20, 1);
+        prelude(&mut world);
+        world.step_until(|it| it.votes(group) == 4);
+        loss(&mut world);
+        world.pass_with(DELAY_SECONDS, 2);
+        world.step_until(|it| it.is_whole_with(1));
+    }
+}
+
+#[test]
+fn by_default_no_zone_becomes_a_quorum_whatever_fails_or_is_drained() {
+    let clusters: [&[u16]; 4] = [&[1, 2, 3, 1], FIVE, &[1, 2, 3, 4, 1], &[1, 2, 3, 1, 2, 3, 1]];
+    for seed in 0..or_soak(40, 400) {
+        let azs = clusters[seed as usize % clusters.len()];
+        let mut world = World::with_sharing(false, seed, azs, 5);
+        world.loses = true;
+        for _ in 0..2_000 {
+            let node = world.random.below(azs.len());
+            match world.random.below(200) {
+                0..3 => world.down[node] = None,
+                3..6 if !world.kills_quorum(node) => world.kill(node),
+                6..8 => world.placement.set_drains(&[node].into()),
+                8 => world.change_system_leader(),
+                _ => {}
+            }
+            world.placement.absences.rebuild_after_nanos =
+                (seed % 7 != 1).then_some(seed % 20 * Nanos::PER_SECOND);
+            world.step();
+        }
+        world.loses = false;
+        world.down.fill(None);
+        world.placement.set_drains(&BTreeSet::new());
+        world.pass_with(70, 2);
+        assert!(world.is_whole_with(1), "seed {seed}");
+    }
+}
+
 forebay_core::catches! {
+    ShareZoneUnasked => by_default_no_zone_becomes_a_quorum_whatever_fails_or_is_drained,
+    LeaveQuorumInZone => a_voter_that_is_lost_while_two_of_four_share_a_zone_leaves_no_quorum_in_that_zone,
     ShareZoneEarly => each_return_of_a_flapping_zone_restarts_the_delay,
 }
