@@ -173,6 +173,7 @@ mod splits;
 mod staleness;
 mod trace;
 mod transactions;
+mod two_zones;
 mod upgrade;
 mod workload;
 mod world;

@@ -15,7 +15,6 @@ use std::collections::{HashMap, HashSet};
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::paxos::{Member, MemberRole};
-use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{MEMBERS_WANTED, MemberState};
 use forebay_storage::sim_disk::SimRandom;
 
@@ -197,16 +196,8 @@ impl World {
         }
     }
 
-    /// Whether no other node can take this one's members, at a cluster version that shares no zone. Nodes may have
-    /// changed their zones since the order.
+    /// Whether no other node can take this one's members. Nodes may have changed their zones since the order.
     fn is_last_of_its_zone(&self, place: usize) -> bool {
-        if self.nodes[place]
-            .topology
-            .as_ref()
-            .is_some_and(|it| it.version >= ClusterVersion::SHARED_ZONES)
-        {
-            return false;
-        }
         let zone = |node: usize| self.nodes[node].listed().az;
         let others = (0..self.options.nodes).filter(|other| *other != place);
         let zones: HashSet<u16> = others.map(zone).collect();

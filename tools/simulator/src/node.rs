@@ -76,6 +76,8 @@ pub(super) struct Variant {
     pub(super) shares_zone: bool,
     /// The nodes take turns in three zones.
     pub(super) has_three_zones: bool,
+    /// The nodes have the setting `share_zones`. Otherwise they keep the default.
+    pub(super) sets_share_zones: bool,
     /// See [`StoreConfig::marker_nanos`]: nearly every write's batch gets a marker, or few do.
     pub(super) marker_nanos: u64,
     /// Old entries are copied to the log's head, whether or not they might be trimmed.
@@ -116,6 +118,7 @@ impl Variant {
             segment_bytes,
             shares_zone,
             has_three_zones: false,
+            sets_share_zones: false,
             marker_nanos,
             keeps_old,
             moves_pages: false,
@@ -487,6 +490,9 @@ impl Node {
         }
         self.site.iter().for_each(|site| site.prepare(&mut shard, local));
         shard.set_rebuild_after(self.variant.rebuild_after_nanos);
+        if self.variant.sets_share_zones {
+            shard.set_share_zones(true);
+        }
         shard.set_siblings(self.siblings.clone());
         shard.set_balance(self.variant.balances);
         shard.hasten_balance(super::shard_moves::HASTE);

@@ -54,6 +54,7 @@ use super::shell::Host;
 use super::splits::Divisions;
 use super::trace::Trace;
 use super::transactions::Transacting;
+use super::two_zones::TwoZones;
 use super::upgrade::Upgrade;
 use super::workload::{Stage, Workload};
 use super::{Bug, Failure, FailureKind, Options, Stats, between, mixed};
@@ -111,6 +112,7 @@ pub(super) struct World {
     /// It restarts one node after the other.
     pub(super) script: Option<Script>,
     pub(super) leases: Leases,
+    two_zones: TwoZones,
     pub(super) leaders: Leaders,
     pub(super) repair: Repair,
     /// An upgrade that is not finished.
@@ -146,6 +148,7 @@ impl World {
         variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;
+        variant.sets_share_zones = options.loses_zone();
         variant.has_three_zones = options.loses_zone() || options.far_zones;
         // Beside the sick node, a healthy node's drain needs a destination in a zone that its groups do not use.
         variant.shares_zone &= !(options.sick_node && options.nodes > MEMBERS_WANTED + 1);
@@ -231,6 +234,7 @@ impl World {
             drives: Drives::default(),
             script: None,
             leases: Leases::default(),
+            two_zones: TwoZones::default(),
             leaders: Leaders::default(),
             repair: Repair::default(),
             upgrade,
@@ -670,6 +674,9 @@ impl World {
             self.rebuilds_look(number);
         }
         self.note_growth(number);
+        if !self.options.loses_zone() {
+            differs = differs.or(self.two_zones.observe(&self.nodes[number]));
+        }
         if let Some(message) = differs {
             return self.fail(FailureKind::Agreement, message);
         }

@@ -95,6 +95,7 @@ forebay_core::catches! {
     Bug::MoveOlderItem => by_seed(page_moves, 1, "content"),
     Bug::EndAtBorder => by_seed(splits, 0, "a range read misses"),
     Bug::RemoveNeeded => by_seed(moves, 0, "third copy"),
+    Bug::ShareZoneUnasked => by_seed(moves, 5, "a write in one zone"),
     Bug::TwoVotesOnNode => by_seed(shard_moves, 0, "two votes"),
     Bug::MoveWhileUnhealthy => by_seed(shard_moves, 0, "while another was down"),
     Bug::GrantTwice => by_seed(routers, 1, "units a second"),

@@ -1,4 +1,4 @@
-//! A zone that flaps, is lost and returns, and a second zone's loss during the return.
+//! With `share_zones`: a zone that flaps, is lost and returns, and a second zone's loss during the return.
 //!
 //! ```text
 //!   flaps ─► is lost ─► groups share the other zones ─► returns ─► a second zone is down ─► groups are in three zones
