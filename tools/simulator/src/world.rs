@@ -112,7 +112,7 @@ pub(super) struct World {
     /// It restarts one node after the other.
     pub(super) script: Option<Script>,
     pub(super) leases: Leases,
-    two_zones: TwoZones,
+    two_zones: Option<TwoZones>,
     pub(super) leaders: Leaders,
     pub(super) repair: Repair,
     /// An upgrade that is not finished.
@@ -148,10 +148,11 @@ impl World {
         variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;
-        variant.sets_share_zones = options.loses_zone();
         variant.has_three_zones = options.loses_zone() || options.far_zones;
         // Beside the sick node, a healthy node's drain needs a destination in a zone that its groups do not use.
         variant.shares_zone &= !(options.sick_node && options.nodes > MEMBERS_WANTED + 1);
+        // These runs expect three replicas without a zone, or without a sick node that can be alone in its zone.
+        variant.sets_share_zones = options.loses_zone() || options.sick_node && variant.shares_zone;
         if options.rebuilds {
             variant.segment_bytes = rebuilds::SEGMENT_BYTES;
         }
@@ -234,7 +235,7 @@ impl World {
             drives: Drives::default(),
             script: None,
             leases: Leases::default(),
-            two_zones: TwoZones::default(),
+            two_zones: (!variant.sets_share_zones).then(TwoZones::default),
             leaders: Leaders::default(),
             repair: Repair::default(),
             upgrade,
@@ -674,8 +675,8 @@ impl World {
             self.rebuilds_look(number);
         }
         self.note_growth(number);
-        if !self.options.loses_zone() {
-            differs = differs.or(self.two_zones.observe(&self.nodes[number]));
+        if let Some(two_zones) = &mut self.two_zones {
+            differs = differs.or(two_zones.observe(&self.nodes[number]));
         }
         if let Some(message) = differs {
             return self.fail(FailureKind::Agreement, message);

@@ -63,6 +63,8 @@ pub(super) fn run(
             nodes_before: number * NODES,
             is_generated: true,
             rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),
+            // The sick node can be alone in its zone.
+            shares_zones: true,
             ..Region::default()
         };
         let mut site = Site::start(data_dir, NODES, None, region)?;
