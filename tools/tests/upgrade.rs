@@ -28,13 +28,6 @@ use crate::support::process::{code, stderr, stdout};
 use crate::support::writers::{Load, check, create, delete, put_patiently};
 use crate::support::{released, scratch};
 
-/// The cluster version that a node's directory has.
-fn version_of(nodes: &Nodes, place: usize) -> ClusterVersion {
-    let file = std::fs::read_to_string(nodes.data_dir(place).join("node.toml")).unwrap();
-    let file: toml::Table = file.parse().unwrap();
-    file["format"].clone().try_into().expect("a number")
-}
-
 /// The output of an operator's command, which must succeed.
 #[track_caller]
 fn admin(nodes: &Nodes, words: &[&str]) -> String {
@@ -150,7 +143,7 @@ async fn nodes_of_both_programs_are_killed_and_get_snapshots_from_each_other() {
     let table = create(&client, "ledger", 2).await;
     let large = create(&client, "large", 1).await;
     wait_until_level(&nodes, 0);
-    let version = version_of(&nodes, 0);
+    let version = nodes.format(0);
     let load = Load::begin_with_reads(&table, 0);
     // The node, the program that it comes back with, and whether it needs a snapshot then. The first snapshot
     // can only come from a released node, and the second only from a present one.
@@ -198,7 +191,7 @@ async fn upgrade(layout: Layout) {
     let client = nodes.connect_patiently().await;
     let table = create(&client, "ledger", 3).await;
     wait_until_level(&nodes, 0);
-    let version = version_of(&nodes, 0);
+    let version = nodes.format(0);
     let load = Load::begin_with_reads(&table, 0);
     let steps = [(0, &new), (1, &new), (2, &new), (1, &old), (1, &new)];
     for (step, (place, program)) in steps.into_iter().enumerate() {
@@ -219,7 +212,7 @@ async fn upgrade(layout: Layout) {
 /// the release knows that version too.
 fn finish(nodes: &mut Nodes, old: &Program, released: ClusterVersion) {
     let away = 1;
-    assert_eq!(version_of(nodes, away), released, "only the operator raises it");
+    assert_eq!(nodes.format(away), released, "only the operator raises it");
     nodes.end(away);
     nodes.operator = None;
     admin(nodes, &["finish-upgrade", &nodes.natives[0].to_string()]);
@@ -236,7 +229,7 @@ fn finish(nodes: &mut Nodes, old: &Program, released: ClusterVersion) {
 
     // Once it has heard, the directory refuses that program as well.
     replace(nodes, away, &None);
-    wait_for("told", || version_of(nodes, away) == ClusterVersion::NEWEST);
+    wait_for("told", || nodes.format(away) == ClusterVersion::NEWEST);
     nodes.end(away);
     nodes.programs[away] = old.clone();
     let (status, said) = nodes.try_start_as(away, &certificate_name(away)).unwrap_err();
@@ -271,7 +264,7 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
     nodes.init(4);
     let table = create(&nodes.connect_patiently().await, "ledger", 2).await;
     nodes.wait_until_whole(3);
-    if version_of(&nodes, 0) < ClusterVersion::MOVES {
+    if nodes.format(0) < ClusterVersion::MOVES {
         eprintln!("this release has no moves");
         return drop(nodes.stop());
     }

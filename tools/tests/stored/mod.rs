@@ -13,6 +13,7 @@ mod backlog;
 mod expected;
 mod features;
 mod games;
+mod nodes;
 mod notes;
 mod placement;
 mod records;

@@ -154,7 +154,14 @@ impl Layout {
     }
 
     /// Running, and in no cluster yet.
-    pub fn start(mut self, dir: &Path) -> Nodes {
+    pub fn start(self, dir: &Path) -> Nodes {
+        let mut nodes = self.prepare(dir);
+        (0..nodes.running.len()).for_each(|place| nodes.restart(place));
+        nodes
+    }
+
+    /// Chooses the addresses and makes the certificates, but starts no node.
+    pub fn prepare(mut self, dir: &Path) -> Nodes {
         // A shard writes its whole WAL at its first start, and reads it at every other. It also touches all of its page
         // cache, which is the memory that the overlay leaves. The soak, and a test that chooses its WAL, keep
         // the default overlay.
@@ -175,21 +182,16 @@ impl Layout {
                 &Vec::from_iter(names.iter().map(String::as_str)),
             );
         }
-        let mut nodes = Nodes {
+        Nodes {
             dir: dir.to_owned(),
-            running: Vec::new(),
+            running: names.iter().map(|_| None).collect(),
             plan,
             programs: vec![self.program.clone(); names.len()],
             own_sections: vec![String::new(); names.len()],
             arguments: Vec::new(),
             operator: self.program.clone(),
             layout: self,
-        };
-        for (place, name) in names.iter().enumerate() {
-            nodes.running.push(None);
-            nodes.start_as(place, name);
         }
-        nodes
     }
 }
 
@@ -272,6 +274,13 @@ impl Nodes {
     /// The node's data directory.
     pub fn data_dir(&self, place: usize) -> PathBuf {
         self.dir.join(format!("data-{place}"))
+    }
+
+    /// The format of the node's data directory.
+    pub fn format(&self, place: usize) -> ClusterVersion {
+        let file = std::fs::read_to_string(self.data_dir(place).join("node.toml")).unwrap();
+        let file: toml::Table = file.parse().unwrap();
+        file["format"].clone().try_into().expect("a number")
     }
 
     /// Starts a node that does not run, with the certificate of this name.

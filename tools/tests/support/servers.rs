@@ -43,7 +43,7 @@ impl Servers {
             }
             let mut test = Command::new("unshare");
             test.args(["--net", "--mount"]).arg(std::env::current_exe().unwrap());
-            test.args(["--exact", std::thread::current().name().unwrap()]);
+            test.args(["--include-ignored", "--exact", std::thread::current().name().unwrap()]);
             let output = test.env(INSIDE, dir.path()).output().unwrap();
             assert!(
                 stdout(&output).contains("ok. 1 passed"),
