@@ -41,8 +41,7 @@ pub const SPLIT: u8 = 12;
 pub const COMPOUND: u8 = 14;
 /// Kind byte of a queued entry, which holds a change record for indexes, the stream and other regions.
 pub const QUEUED: u8 = 15;
-/// Kind byte of an entry with a retry record, by which a leader recognises a later retry of the same write. Since
-/// cluster version 16.
+/// Kind byte of an entry with a retry record, by which a leader recognises a later retry of the same write.
 pub const WITH_RETRY_RECORD: u8 = 16;
 
 /// The bit that marks a delete in a message between members. The bit is set in the entry's first two bytes, which hold

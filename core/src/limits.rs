@@ -41,6 +41,11 @@ pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024 + 64 * 1024;
 /// Longest encoded key: 8 bytes of hash, 2 of length, and both key values.
 pub const ENCODED_KEY_BYTES_MAX: usize = 10 + PARTITION_KEY_BYTES_MAX + SORT_KEY_BYTES_MAX;
 
+/// The most threads that one router or MemDS server may have.
+pub const ROLE_THREADS_MAX: u16 = 64;
+/// The most shards in one report of a router about the shards that it cannot reach.
+pub const REPORTED_SHARDS_MAX: usize = 1024;
+
 const _: () = assert!(STORED_NESTING_DEPTH_MAX >= NESTING_DEPTH_MAX);
 const _: () = assert!(ENCODED_ITEM_BYTES_MAX > ITEM_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_MAX > BATCH_WRITE_ITEMS_MAX * ITEM_BYTES_MAX);

@@ -186,8 +186,6 @@ bugs! {
         SkipUnchosenEntries,
         /// A page that ends at a partition's end says that the range does.
         EndAtBorder,
-        /// Partitions are divided while a node may not know what that is.
-        SplitTooEarly,
         /// A group that was not written down yet is taken for one of a deleted table.
         DropUnrecorded,
         /// A shard that does not have its member of a child is told to found one.
@@ -391,8 +389,6 @@ bugs! {
         TrimByFastest,
         /// A change log is trimmed without regard to the shared rows that the archive needs.
         TrimPastArchive,
-        /// When cluster version 14 becomes active, the consumers' cursors begin at the log's head.
-        SwitchSkipsBacklog,
         /// A shard lists all its partitions in one response.
         ListUnpaged,
         /// A request does all its work in one turn.

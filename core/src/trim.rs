@@ -1,4 +1,4 @@
-//! Trims: one write that deletes a prefix of a *sequence*, however many rows that has. Since cluster version 14.
+//! Trims: one write that deletes a prefix of a *sequence*, however many rows that has.
 //!
 //! A sequence is one tree of a group's [reserved rows](crate::changes::rows), or the items of one partition key. A trim is
 //! encoded as the delete of a key that no row can have, so it is an entry by itself, or a row of a compound entry.

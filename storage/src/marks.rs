@@ -15,10 +15,9 @@
 //!
 //! Recovery uses `durable_lsn`, the last incarnation, and the reach.
 //!
-//! A mark states what is already true, so nothing waits for it and it is not flushed. Two slots alternate, and
-//! if one is torn the other counts. Missing marks, or marks of another WAL, mean that nothing is known, and
-//! never prevent a start. Older binaries ignore the file. If the WAL's incarnation is higher than the last one
-//! in the marks, the list of incarnations restarts.
+//! A mark states what is already true, so nothing waits for it and it is not flushed. Two slots alternate, and if one
+//! is torn the other counts. Missing marks, or marks of another WAL, mean that nothing is known, and never prevent a
+//! start. If the WAL's incarnation is higher than the last one in the marks, the list of incarnations restarts.
 //!
 //! **Reach.** The reach is a promise that nothing is written to the WAL from that position on, so recovery need
 //! not search the entire ring. The writer gets a new reach only when both slots hold it durably.

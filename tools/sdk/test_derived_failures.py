@@ -106,7 +106,7 @@ class DerivedFailures(unittest.TestCase):
         made = forebay("certs", f"{cluster.directory}/certificates", "d")
         self.assertEqual(made.returncode, 0, made.stderr)
         spare = cluster.node("d", 2)
-        cluster.admin("join", spare.ready["native"], "--cluster", nodes[0].ready["native"])
+        cluster.admin("join", spare.ready["native"], "--node", nodes[0].ready["native"])
         cluster.admin("drain", nodes[2].ready["native"])
         ledger.await_more()
         ledger.end()

@@ -208,7 +208,7 @@ class Site(Cluster):
         ).strip()
 
     def run(self, *words: str) -> str:
-        return self.admin(*words, "--cluster", self.nodes[0].ready["native"])
+        return self.admin(*words, "--node", self.nodes[0].ready["native"])
 
     def file(self, name: str, text: str) -> str:
         Path(self.directory, name).write_text(text)
@@ -389,7 +389,7 @@ class Policies(Case):
 
     def test_a_right_beside_a_confining_policy_gets_a_warning(self) -> None:
         cluster = ["--certificates", f"{self.site.directory}/certificates"]
-        cluster += ["--cluster", self.site.nodes[0].ready["native"]]
+        cluster += ["--node", self.site.nodes[0].ready["native"]]
         for words in [
             ["keys", "create", "wide", "--policy", "tenant", "--read", "ord*"],
             ["policies", "attach", "tenant", "--key", "wide"],
@@ -433,7 +433,7 @@ class Policies(Case):
             "audit",
             "--certificates",
             f"{site.directory}/certificates",
-            "--cluster",
+            "--node",
             site.nodes[0].ready["native"],
         ]
         eventually(lambda: "role.tenants/job-1" in forebay(*audit).stdout)

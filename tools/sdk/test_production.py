@@ -96,7 +96,7 @@ class Cluster:
 
     def keys(self, *words):
         alive = [node for node in self.nodes if node.process.returncode is None]
-        return self.admin("keys", *words, "--cluster", alive[0].ready["native"])
+        return self.admin("keys", *words, "--node", alive[0].ready["native"])
 
     def create_key(self, name, *rights):
         key = json.loads(self.keys("create", name, *rights, "--json"))

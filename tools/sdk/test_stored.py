@@ -35,7 +35,8 @@ class Stored(unittest.TestCase):
                     raise
 
     def start(self, drives, **options):
-        self.node = self.site.start(*self.site.configure(drives, **options), "--accept-copy")
+        upgrade = ["--offline-upgrade"] if self.version < 17 else []
+        self.node = self.site.start(*self.site.configure(drives, **options), "--accept-copy", *upgrade)
 
     def ask(self, *words):
         return json.loads(self.site.run(*words, "--json", *self.node.at))

@@ -40,7 +40,7 @@ def found(site, facts, configurations):
     nodes = [site.start(*it) for it in configurations]
     site.run("admin", "init", *(it.at[1] for it in nodes))
     rights = "--read", "*", "--write", "*", "--admin", "*"
-    made = json.loads(site.run("admin", "keys", "create", "app", *rights, "--json", "--cluster", nodes[0].at[1]))
+    made = json.loads(site.run("admin", "keys", "create", "app", *rights, "--json", "--node", nodes[0].at[1]))
     facts["access_key"] = made["AccessKeyId"], made["SecretAccessKey"]
     site.run("tables", "create", "orders", "--key", "pk:S", "--sort", "sk:N", "--partitions", 4, *nodes[0].at)
     client = site.route(nodes[0], facts["access_key"])
@@ -63,7 +63,7 @@ def recovered(site, version, facts):
     node = site.start(*configurations[0])
     lost = nodes[1].at[1], nodes[2].at[1], f"{node.at[1]}:{site.path}/a1"
     # A node that has just started takes its peers for reachable.
-    until(lambda: "quorums again" in site.run("admin", "recover", "--cluster", node.at[1], "--yes", "--lost", *lost, code=None))
+    until(lambda: "quorums again" in site.run("admin", "recover", "--node", node.at[1], "--yes", "--lost", *lost, code=None))
     client = site.route(node, facts["access_key"])
     assert contents(client, "orders") == orders(0)
     # The halves inherit the recovery.

@@ -129,7 +129,7 @@ async fn a_stored_loopback_address_is_corrected_once_another_server_joins() {
     let init = servers.admin_on("db1", "init db1:4700");
     assert!(stderr(&init).contains("db1:4700 resolves to 127.0.1.1"), "{}", stderr(&init));
     let join = |on: &str, host: &str| {
-        let output = servers.admin_on(on, &format!("join {host}:4700 --cluster db1:4700"));
+        let output = servers.admin_on(on, &format!("join {host}:4700 --node db1:4700"));
         assert_eq!(code(&output), 0, "{}", stderr(&output));
     };
     // These servers also find themselves at a loopback address.
@@ -143,7 +143,7 @@ async fn a_stored_loopback_address_is_corrected_once_another_server_joins() {
 async fn a_lost_node_is_shown_and_replaced_under_its_name_and_no_stranger_takes_its_place() {
     let Some(mut servers) = Servers::enter() else { return };
     cluster_with_table(&mut servers).await;
-    servers.admin_succeeds("can-stop db3:4700 --wait --cluster db1:4700");
+    servers.admin_succeeds("can-stop db3:4700 --wait --node db1:4700");
     servers.kill("db3");
     servers.set_address("db3", 13);
     let at = servers.at("db1", 4690);
@@ -160,13 +160,13 @@ async fn a_lost_node_is_shown_and_replaced_under_its_name_and_no_stranger_takes_
     servers.start("other");
     servers.start("db3");
     std::thread::sleep(Duration::from_secs(5));
-    assert!(!servers.admin("join other:4700 --cluster db1:4700").status.success());
+    assert!(!servers.admin("join other:4700 --node db1:4700").status.success());
     assert!(!Path::new("other.data/cluster.json").exists());
 
-    servers.admin_succeeds("join db3:4700 --cluster db1:4700");
+    servers.admin_succeeds("join db3:4700 --node db1:4700");
     let listed = servers.listed("db1");
     assert!(listed[2]["state"] == "replaced" && listed[3]["host"] == "db3", "{listed:?}");
-    servers.admin_succeeds("can-stop db1:4700 --wait --cluster db2:4700");
+    servers.admin_succeeds("can-stop db1:4700 --wait --node db2:4700");
     servers.kill("db1");
     serves(&servers, "db3:4500", 1).await;
 }
@@ -250,7 +250,7 @@ fn without_names_join_reunites_nodes_that_have_all_moved_and_replaces_a_lost_one
     (0..3).for_each(|place| nodes.restart_elsewhere(place));
     let join = |nodes: &Nodes, place: usize, more: &[&str]| {
         let [node, first] = [place, 0].map(|it| nodes.natives[it].to_string());
-        let output = nodes.admin(&[&["join", &node, "--cluster", &first], more].concat());
+        let output = nodes.admin(&[&["join", &node, "--node", &first], more].concat());
         assert_eq!(code(&output), 0, "{}", stderr(&output));
     };
     (1..3).for_each(|place| join(&nodes, place, &[]));

@@ -16,7 +16,7 @@ use crate::support::{http, scratch, text};
 
 fn admin(nodes: &Nodes, words: &str) -> String {
     let output =
-        nodes.admin(&Vec::from_iter(format!("{words} --cluster {}", nodes.natives[0]).split(' ')));
+        nodes.admin(&Vec::from_iter(format!("{words} --node {}", nodes.natives[0]).split(' ')));
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     stdout(&output)
 }
@@ -127,7 +127,7 @@ async fn rights_hold_through_routers_and_on_a_node_that_starts_alone() {
     }
 
     let first = nodes.natives[0].to_string();
-    let mistyped = nodes.admin(&["rights", "unrestrict", "client.clent", "--cluster", &first]);
+    let mistyped = nodes.admin(&["rights", "unrestrict", "client.clent", "--node", &first]);
     assert!(stderr(&mistyped).contains("no certificate named client.clent"));
     let memds = SocketAddr::new(router.ip(), router.port() + 1);
     let refused = Client::connect(memds, client_secured(&nodes.certificates())).await.unwrap_err();

@@ -1,7 +1,6 @@
 //! Each consumer of a table's change log gets every write once, however far the others lag, also across an upgrade.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
@@ -16,13 +15,12 @@ use forebay_net::client::{Client, StreamStart, Table};
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
 
-use crate::archive::{run_well, wait_until_archived};
-use crate::region_faults::{items, pair, start, well};
-use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
+use crate::archive::run_well;
+use crate::region_faults::start;
+use crate::support::nodes::{PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, stdout};
 use crate::support::writers::{put_patiently, read_patiently, repeat};
 use crate::support::{http, released, scratch};
-use crate::upgrade::replace;
 
 pub(crate) const TABLE: &str = "things";
 const KEYS: u64 = 10;
@@ -162,61 +160,6 @@ async fn a_slow_global_index_delays_no_local_index_and_no_stream_across_a_split(
     things.assert_only_the_global_index_lags().await;
     things.limit_global_index(1_000).await;
     assert!(things.is_indexed("global", true).await);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a released binary: tools/upgrade runs it"]
-async fn an_upgrade_with_a_backlog_for_every_consumer_loses_and_repeats_nothing() {
-    let (old, Some(dir)) = (released("forebay"), scratch()) else { return };
-    let [archive, aside, spare] = ["archive", "aside", "spare"].map(|it| dir.path().join(it));
-    let section = format!("[archive]\nurl = {archive:?}\ninterval_seconds = 0.5\n");
-    let mut nodes = Layout::with_shards(&[1; 3]).sections(&section).program(&old).start(dir.path());
-    nodes.init(3);
-    let mut things = Things::create(&nodes.connect_patiently().await, &nodes.natives).await;
-    let node = things.node.clone();
-    let at = ["--node", &node];
-    let us = start(dir.path(), "us");
-    pair(nodes.node(0), &us);
-    well(nodes.node(0), "replicas add things us");
-    things.write(KEYS).await;
-    let (archived_from, _) = wait_until_archived(TABLE, &at);
-
-    // A file takes the place of the archive's directory. Until the switch, the slow index holds back the rest.
-    fs::write(&aside, "").unwrap();
-    let swap_archive = |nodes: &Nodes| {
-        (0..3).for_each(|place| nodes.node(place).signal("STOP"));
-        for (from, to) in [(&archive, &spare), (&aside, &archive), (&spare, &aside)] {
-            fs::rename(from, to).unwrap();
-        }
-        (0..3).for_each(|place| nodes.node(place).signal("CONT"));
-    };
-    swap_archive(&nodes);
-    us.stop();
-    things.stall_global_index(&[0, 1, 2].map(|place| nodes.node(place))).await;
-    things.split();
-    for (place, program) in [(0, None), (1, None), (2, None), (1, Some(old)), (1, None)] {
-        replace(&mut nodes, place, &program);
-        things.write(KEYS).await;
-    }
-    assert!(!things.is_indexed("local", false).await);
-    run_well(&["admin", "finish-upgrade", &node], &[]);
-    things.write(KEYS).await;
-    let leader = nodes.leader(TABLE);
-    nodes.kill(leader);
-    nodes.restart(leader);
-    things.write(KEYS).await;
-    things.assert_only_the_global_index_lags().await;
-
-    things.limit_global_index(1_000).await;
-    assert!(things.is_indexed("global", true).await);
-    let (us, expected) = (start(dir.path(), "us"), items(nodes.node(0)));
-    pair(nodes.node(0), &us);
-    wait_for("replicated", || items(&us) == expected);
-    swap_archive(&nodes);
-    assert_eq!(wait_until_archived(TABLE, &at).0, archived_from, "the archive has no gap");
-    run_well(&["archive", "verify", TABLE], &at);
-    run_well(&["restore", TABLE, "--to", "restored"], &at);
-    assert!(run_well(&["scan", "restored"], &at) == expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -61,7 +61,7 @@ async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
     let [first, lost, _, fourth] = [0, 1, 2, 3].map(|place| nodes.natives[place].to_string());
     nodes.kill(1);
     let router: SocketAddr = nodes.node(0).value("router").parse().unwrap();
-    let joined = nodes.admin(&["join", &fourth, "--cluster", &first]);
+    let joined = nodes.admin(&["join", &fourth, "--node", &first]);
     assert_eq!(code(&joined), 0, "{}", stderr(&joined));
     wait_for("discovered", || known_memds(&nodes, 0) == memds_of(&nodes, &[0, 1, 2, 3]));
     nodes.wait_until_whole(3);
@@ -80,7 +80,7 @@ async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
     wait_for("healthy", || http::get(nodes.node(3).http(), "/health").code == 200);
 
     nodes.kill(1);
-    wait_for("removed", || code(&nodes.admin(&["forget", &lost, "--cluster", &first])) == 0);
+    wait_for("removed", || code(&nodes.admin(&["forget", &lost, "--node", &first])) == 0);
     wait_for("granting in its place", || polled(&nodes) == shards);
     wait_for("dropped", || known_memds(&nodes, 0) == memds_of(&nodes, &[0, 2, 3]));
     wait_for_two_memds(nodes.node(0));

@@ -282,7 +282,7 @@ fn commands_take_a_list_of_nodes_and_default_to_the_environment() {
     let first = nodes.natives[0].to_string();
     for words in [
         &["admin", "keys", "list", "--node", "127.0.0.1:1"][..],
-        &["admin", "keys", "--cluster", "127.0.0.1:1", "list"],
+        &["admin", "keys", "--node", "127.0.0.1:1", "list"],
         &["admin", "--node", "127.0.0.1:1", "groups"],
         &["admin", "can-stop", &first, "--node", "127.0.0.1:1"],
         &["admin", "heat", "127.0.0.1:1", "users"],

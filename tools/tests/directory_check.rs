@@ -9,7 +9,7 @@ use crate::support::process::{Node, command, piped, refused};
 use crate::support::{scratch, text};
 
 /// `node` without a [cluster] section, on this directory.
-fn alone(dir: &Path, data: &Path) -> String {
+pub(crate) fn alone(dir: &Path, data: &Path) -> String {
     let file = dir.join("alone.toml");
     let config = format!(
         "data = {data:?}\nnative = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\nmemory = \"64MiB\"\n\
@@ -43,26 +43,14 @@ fn a_node_of_dev_s_cluster_serves_nothing_alone() {
 }
 
 #[test]
-fn a_directory_without_a_mark_is_known_by_what_is_in_it() {
+fn a_node_refuses_the_list_of_another_directory() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 2);
-    nodes.init_with_version_1(2);
+    nodes.init(2);
     nodes.wait_for("made", |groups| (groups.get(&0)?.len() == 2).then_some(()));
     nodes.kill(0);
-    let data = nodes.data_dir(0);
-    let config = alone(dir.path(), &data);
-    let id = "c1".repeat(16);
-    refused(&["node", "--config", &config], 2, &["belongs to cluster", &id]);
-    // Without the list of nodes, the members in its stores speak for themselves.
-    let file = data.join("cluster.json");
+    let file = nodes.data_dir(0).join("cluster.json");
     let known = std::fs::read(&file).unwrap();
-    std::fs::remove_file(&file).unwrap();
-    refused(
-        &["node", "--config", &config],
-        2,
-        &["belongs to a cluster", "cannot serve as a standalone node"],
-    );
-    // Another directory's list is none, and without one the cluster tells the node again.
     let other = nodes.data_dir(1).join("cluster.json");
     let mut other: serde_json::Value =
         serde_json::from_slice(&std::fs::read(other).unwrap()).unwrap();

@@ -36,7 +36,7 @@ async fn three_machines_are_replaced_by_three_others_under_load() {
     let load = Load::begin_with_reads(&table, 0);
     for old in 0..3 {
         let (old_name, new_name) = (&names[old], &names[old + 3]);
-        admin(&nodes, &["join", new_name, "--cluster", old_name], 0);
+        admin(&nodes, &["join", new_name, "--node", old_name], 0);
         let mut drain = command();
         drain.args(["admin", "drain", old_name]).stdin(Stdio::null());
         let mut drain = drain.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -55,7 +55,7 @@ async fn three_machines_are_replaced_by_three_others_under_load() {
         assert!(admin(&nodes, &["drain", old_name], 0).contains("is drained"));
         eprintln!("node {old} was empty after {:?}", begun.elapsed());
         nodes.end(old);
-        let forget = ["forget", old_name.as_str(), "--cluster", new_name.as_str()];
+        let forget = ["forget", old_name.as_str(), "--node", new_name.as_str()];
         wait_for("struck out", || code(&nodes.admin(&forget)) == 0);
     }
     nodes.wait_until_whole(3);
@@ -76,15 +76,15 @@ fn a_node_that_the_others_cannot_replace_is_refused_by_name() {
     let said = admin(&nodes, &["drain", &names[1]], 2);
     assert!(said.contains(&names[1]) && said.contains("forebay admin join"), "{said}");
     // One that is dead is emptied by the others, who are asked.
-    admin(&nodes, &["join", &names[3], "--cluster", &names[0]], 0);
+    admin(&nodes, &["join", &names[3], "--node", &names[0]], 0);
     nodes.wait_until_whole(3);
     nodes.kill(1);
     assert!(admin(&nodes, &["drain", &names[1]], 18).contains("--node"));
-    admin(&nodes, &["drain", &names[1], "--cluster", &names[0]], 0);
+    admin(&nodes, &["drain", &names[1], "--node", &names[0]], 0);
     nodes.wait_until_whole(3);
     let said = admin(&nodes, &["moves", &names[0]], 0);
     assert!(said.contains("draining nodes") && said.contains(&names[1]), "{said}");
-    let cancel = ["drain", &names[1], "--cluster", &names[0], "--cancel"];
+    let cancel = ["drain", &names[1], "--node", &names[0], "--cancel"];
     assert!(admin(&nodes, &cancel, 0).contains("is cancelled"));
     nodes.stop();
 }
@@ -97,7 +97,7 @@ async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_else
     nodes.init(3);
     let names: Vec<String> = nodes.natives.iter().map(ToString::to_string).collect();
     let table = create(&nodes.connect_to(0..3).await, "ledger", 2).await;
-    admin(&nodes, &["join", &names[3], "--cluster", &names[0]], 0);
+    admin(&nodes, &["join", &names[3], "--node", &names[0]], 0);
     nodes.wait_until_whole(3);
     let load = Load::begin_with_reads(&table, 0);
     admin(&nodes, &["maintenance", &names[1], "--for", "10min"], 0);
@@ -134,7 +134,7 @@ async fn a_node_that_joins_takes_its_share() {
     let names: Vec<String> = nodes.natives.iter().map(ToString::to_string).collect();
     let table = create(&nodes.connect_to(0..3).await, "ledger", 11).await;
     let load = Load::begin_with_reads(&table, 0);
-    admin(&nodes, &["join", &names[3], "--cluster", &names[0]], 0);
+    admin(&nodes, &["join", &names[3], "--node", &names[0]], 0);
     // Of 36 members. It begins when the cluster has been as it is for a while.
     let begun = Instant::now();
     loop {

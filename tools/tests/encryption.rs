@@ -226,7 +226,7 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
     let [_, secret] = create_key(nodes.node(0), "app");
     refused_with(run(nodes.node(0), "archive verify"), 2, &["--cluster-key"]);
     well(run(nodes.node(0), "tables create orders --key id:S"));
-    let join = format!("admin join {} --cluster {}", nodes.natives[3], nodes.natives[0]);
+    let join = format!("admin join {} --node {}", nodes.natives[3], nodes.natives[0]);
     refused_with(run(nodes.node(0), &join), 2, &["lacks the cluster key", "nothing was changed"]);
 
     (0..3).for_each(|place| restart(&mut nodes, place, ""));

@@ -67,5 +67,4 @@ mod tls;
 mod transactions;
 mod transfer;
 mod upgrade;
-mod versions;
 mod walk;

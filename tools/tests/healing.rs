@@ -101,13 +101,13 @@ async fn a_node_joins_a_cluster_and_gets_members() {
     let client = nodes.connect_to(0..3).await;
     let table = create(&client, "ledger", 3).await;
     let names: Vec<String> = nodes.natives.iter().map(SocketAddr::to_string).collect();
-    let join = |node: usize| forebay(&["admin", "join", &names[node], "--cluster", &names[1]]);
+    let join = |node: usize| forebay(&["admin", "join", &names[node], "--node", &names[1]]);
     for _ in 0..2 {
         let output = join(3);
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         assert!(stdout(&output).contains("at index 3, AZ 3"), "{}", stdout(&output));
     }
-    refused(&["admin", "join", &names[3], "--cluster", &names[4]], 2, &["is not in a cluster"]);
+    refused(&["admin", "join", &names[3], "--node", &names[4]], 2, &["is not in a cluster"]);
     // One that was away learns of it.
     nodes.kill(2);
     let output = join(4);
@@ -141,11 +141,11 @@ async fn a_node_of_another_cluster_is_refused_by_name() {
     for name in &names {
         assert_eq!(code(&forebay(&["admin", "init", name])), 0);
     }
-    refused(&["admin", "join", &names[0], "--cluster", &names[1]], 2, &["is in cluster", "not in"]);
+    refused(&["admin", "join", &names[0], "--node", &names[1]], 2, &["is in cluster", "not in"]);
     let alone = Node::dev(&dir.path().join("alone"), &["--http", "off"]);
     let single = alone.native().to_string();
-    refused(&["admin", "join", &single, "--cluster", &names[1]], 2, &["is a standalone node"]);
-    refused(&["admin", "join", &names[0], "--cluster", &single], 2, &["is not in a cluster"]);
+    refused(&["admin", "join", &single, "--node", &names[1]], 2, &["is a standalone node"]);
+    refused(&["admin", "join", &names[0], "--node", &single], 2, &["is not in a cluster"]);
     alone.stop();
     nodes.stop();
 }

@@ -27,7 +27,7 @@ async fn a_larger_node_gets_new_groups_and_lost_replicas_on_all_its_shards() {
     nodes.init(3);
     let before = create(&nodes.connect_to(0..3).await, "before", 6).await;
     let [first, larger] = [0, 3].map(|place| nodes.natives[place].to_string());
-    let joined = nodes.admin(&["join", &larger, "--cluster", &first]);
+    let joined = nodes.admin(&["join", &larger, "--node", &first]);
     assert_eq!(code(&joined), 0, "{}", stderr(&joined));
     let after = create(&nodes.connect().await, "usertable", 6).await;
     wait_until_both_hold(&nodes, "usertable");

@@ -93,8 +93,7 @@ async fn a_rolling_restart_behind_haproxy_fails_no_request_of_a_client_without_r
     nodes.init(3);
     create(&nodes.connect().await, "counters", 6).await;
     let native = nodes.natives[0].to_string();
-    let key =
-        nodes.admin(&["keys", "create", "app", "--write", "*", "--json", "--cluster", &native]);
+    let key = nodes.admin(&["keys", "create", "app", "--write", "*", "--json", "--node", &native]);
     let key: Value = serde_json::from_slice(&key.stdout).unwrap();
     let [id, secret] = ["AccessKeyId", "SecretAccessKey"].map(|it| key[it].as_str().unwrap());
     let mut roots = RootCertStore::empty();

@@ -51,28 +51,6 @@ async fn clients_and_nodes_find_a_node_that_has_moved() {
 }
 
 #[test]
-fn a_system_leader_that_has_moved_finishes_the_upgrade_that_its_new_address_needs() {
-    let Some(dir) = scratch() else { return };
-    let mut nodes = Nodes::start(dir.path(), 3);
-    nodes.init_with_version_1(3);
-    nodes.wait_until_whole(3);
-    nodes.end(1);
-    nodes.restart_elsewhere(1);
-    wait_for("led by the moved node", || {
-        for place in [0, 2] {
-            ask(nodes.natives[place], &AdminCommand::MoveLeader { group: 0, to: 256 });
-        }
-        let answer = ask(nodes.natives[1], &AdminCommand::Describe);
-        matches!(answer, AdminAnswer::Node(node) if node.system_leader == Some(256))
-    });
-    // The leader rejects the command until both other nodes are connected.
-    let moved = nodes.natives[1].to_string();
-    wait_for("finished", || nodes.admin(&["finish-upgrade", &moved]).status.success());
-    wait_for("listed", || (0..3).all(|place| listed(&nodes, place) == nodes.natives));
-    nodes.stop();
-}
-
-#[test]
 fn a_node_that_is_named_by_another_of_its_addresses_stays_where_it_is_listed() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);
@@ -85,7 +63,7 @@ fn a_node_that_is_named_by_another_of_its_addresses_stays_where_it_is_listed() {
     nodes.wait_until_whole(3);
     let other = format!("127.0.0.2:{}", listed_at.port());
     let cluster = nodes.natives[0].to_string();
-    let said = stdout(&nodes.admin(&["join", &other, "--cluster", &cluster]));
+    let said = stdout(&nodes.admin(&["join", &other, "--node", &cluster]));
     assert!(said.contains("at index 1"), "{said}");
     assert!((0..3).all(|place| listed(&nodes, place) == nodes.natives));
     nodes.stop();

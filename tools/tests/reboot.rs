@@ -20,7 +20,7 @@ async fn fill_three_and_add_spare(nodes: &Nodes, partitions: u32) {
             .await;
     }
     let [first, spare] = [0, 3].map(|node| nodes.natives[node].to_string());
-    assert!(nodes.admin(&["join", &spare, "--cluster", &first]).status.success());
+    assert!(nodes.admin(&["join", &spare, "--node", &first]).status.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -41,10 +41,10 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     let front = Front::start(dir.path(), &nodes);
     let routed = front.connect().await;
     check(&routed.table("ledger").await.unwrap(), &written).await;
-    nodes.admin(&["keys", "create", "app", "--read", "*", "--cluster", &native]);
+    nodes.admin(&["keys", "create", "app", "--read", "*", "--node", &native]);
     nodes.admin(&["table", &native, "ledger", "--on-demand"]);
     let settings = |nodes: &Nodes| {
-        [&["keys", "list", "--cluster", &native][..], &["table", &native, "ledger"]]
+        [&["keys", "list", "--node", &native][..], &["table", &native, "ledger"]]
             .map(|words| stdout(&nodes.admin(words)))
     };
     let before = settings(&nodes);
@@ -103,8 +103,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     let load = Load::begin(&table, 10);
     for place in 0..2 {
         nodes.restart(place);
-        let output =
-            nodes.admin(&["join", &nodes.natives[place].to_string(), "--cluster", &native]);
+        let output = nodes.admin(&["join", &nodes.natives[place].to_string(), "--node", &native]);
         assert_eq!(code(&output), 0, "{}", stderr(&output));
     }
     nodes.wait_until("three copies", |leader| {
@@ -207,7 +206,7 @@ async fn last_replicas_are_readable_and_listed_after_a_power_cut_until_one_comma
     wait_for("the status lists the partitions", || status().contains("table ledger, keys"));
     assert!(!status().contains("every shard is serving"));
 
-    let command = ["admin", "recover", "--cluster", &first, "--lost", &fourth];
+    let command = ["admin", "recover", "--node", &first, "--lost", &fourth];
     refused(&command, 2, &["does not respond"]);
     refused(&[&command[..], &[&fifth, &first]].concat(), 2, &["is not lost"]);
     for (flags, words) in

@@ -17,7 +17,7 @@ use crate::support::process::{Node, code, forebay, piped, refused_with, stderr, 
 use crate::support::{released, scratch, text};
 
 fn run(node: &Node, line: &str) -> Output {
-    let flag = if line.starts_with("admin") { "--cluster" } else { "--node" };
+    let flag = "--node";
     forebay(&Vec::from_iter(format!("{line} {flag} {}", node.native()).split(' ')))
 }
 

@@ -112,7 +112,7 @@ async fn a_table_becomes_global_through_the_api_with_its_index_stream_and_ttl() 
 
     refused_with(run(&on(0, "tables delete users --yes")), 1, &["has replicas in other regions"]);
     refused_with(
-        run(&format!("admin regions remove region-2 --cluster {}", nodes[0])),
+        run(&format!("admin regions remove region-2 --node {}", nodes[0])),
         1,
         &["users has a replica"],
     );
@@ -154,7 +154,7 @@ async fn a_regions_certificate_replicates_and_can_do_nothing_else_and_a_backup_h
     let nodes = [start_secured(dir.path(), "eu", "us"), start_secured(dir.path(), "us", "eu")];
     let certificates = names.map(|name| text(&dir.path().join(name)).to_owned());
     let admin = |at: usize, line: &str| {
-        format!("admin --certificates {} {line} --cluster {}", certificates[at], nodes[at].native())
+        format!("admin --certificates {} {line} --node {}", certificates[at], nodes[at].native())
     };
     let on = |at: usize, line: &str| {
         format!("{line} --certificates {} --node {}", certificates[at], nodes[at].native())

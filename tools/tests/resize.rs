@@ -139,7 +139,7 @@ async fn resize(with_released_client: bool) {
 
     // A removed number returns, beside a node that has one shard.
     restart_with(&mut nodes, 1, 3);
-    admin(&nodes, &["join", &names[3], "--cluster", &names[0]]);
+    admin(&nodes, &["join", &names[3], "--node", &names[0]]);
     admin(&nodes, &["drain", &names[0]]);
     create(&client, "last", 3).await;
     nodes.wait_until_whole(3);

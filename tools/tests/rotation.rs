@@ -96,13 +96,9 @@ fn init_and_join_refuse_a_second_node_with_the_same_certificate() {
     let [a, b, twin] = [0, 1, 2].map(|place| nodes.natives[place].to_string());
     refused_with(nodes.admin(&["init", &a, &b, &twin]), 2, &[&a, &twin, "same certificate"]);
     nodes.init(2);
-    refused_with(
-        nodes.admin(&["join", &twin, "--cluster", &a]),
-        2,
-        &[&a, "node.a", "forebay certs"],
-    );
+    refused_with(nodes.admin(&["join", &twin, "--node", &a]), 2, &[&a, "node.a", "forebay certs"]);
     nodes.kill(2);
     nodes.restart(2);
-    assert_eq!(code(&nodes.admin(&["join", &twin, "--cluster", &a])), 0);
+    assert_eq!(code(&nodes.admin(&["join", &twin, "--node", &a])), 0);
     nodes.stop();
 }

@@ -280,15 +280,13 @@ async fn the_largest_partition_is_found_right_after_a_split_and_one_item_is_enou
 async fn what_cannot_be_divided_is_refused_by_name_and_a_deletion_takes_all_halves() {
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
-    nodes.init_with_version_1(3);
+    nodes.init(3);
     let client = nodes.connect().await;
     let node = nodes.natives[0].to_string();
     let table = create(&client, "users", 1).await;
     for n in 0..50 {
         put_patiently(&table, &Item::new().with("id", format!("user-{n}"))).await;
     }
-    refused(&nodes, &[&node, "--table", "users"], "finish-upgrade");
-    assert_eq!(code(&nodes.admin(&["finish-upgrade", &node])), 0);
     refused(&nodes, &[&node, "--table", "nobody"], "no table nobody");
     refused(
         &nodes,

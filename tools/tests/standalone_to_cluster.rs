@@ -93,7 +93,7 @@ async fn a_lone_node_s_data_begin_a_cluster_and_outlive_the_node() {
     others.restart(0);
     let third = others.natives[0].to_string();
     let words = ["holds data from running standalone", "nothing was changed"];
-    refused(&["admin", "join", &third, "--cluster", &first], 2, &words);
+    refused(&["admin", "join", &third, "--node", &first], 2, &words);
     refused(&["admin", "init", &third, &first], 2, &["is already in a cluster"]);
     assert_ne!(first, began);
     others.stop();

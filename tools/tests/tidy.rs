@@ -25,7 +25,7 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 18] = [
+const RANKS: [(&str, u8); 20] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
@@ -33,12 +33,14 @@ const RANKS: [(&str, u8); 18] = [
     ("core/dynamodb", 3),
     ("storage", 3),
     ("storage/archive", 3),
+    ("net/wire", 2),
+    ("net/client", 3),
     ("net/services", 4),
     ("net/ring", 4),
     ("net/control", 5),
-    ("net", 6),
     ("net/recovery", 6),
-    ("net/router", 7),
+    ("net/router", 6),
+    ("net/node", 7),
     ("net/server", 8),
     ("tools/simulator", 8),
     ("tools/launcher", 8),
@@ -61,7 +63,7 @@ const UNSAFE: [(&str, &str); 19] = [
     ("net/ring/src/ring/queues.rs", "submission entries"),
     ("net/ring/src/ring/socket.rs", "sockets in flight"),
     ("net/ring/src/ring/system.rs", "limits, eventfd, pinning"),
-    ("net/router/tests/allocations/counting.rs", "counting allocator"),
+    ("net/node/tests/allocations/counting.rs", "counting allocator"),
     ("storage/src/block.rs", "aligned buffers"),
     ("storage/src/directory/sys.rs", "fallocate, FIEMAP, statfs"),
     ("storage/src/maintenance/priority.rs", "scheduling policy"),
@@ -69,8 +71,9 @@ const UNSAFE: [(&str, &str); 19] = [
     ("tools/src/cli/probe_disk/ring.rs", "disk operations in flight"),
 ];
 
-/// The files outside `compat` modules that seem to read the text of an error, and why they may.
+/// The files that seem to read the text of an error, and why they may.
 const READS_TEXT: &[(&str, &str)] = &[
+    ("net/server/src/address.rs", "serde passes a configuration's errors on only as text"),
     ("bench/src/fleet/ports.rs", "the output of any store's process"),
     ("bench/src/generator/slots.rs", "any store's error for a full disk"),
     ("core/dynamodb/src/auth/explain.rs", "the name of an action, not an error"),
@@ -223,7 +226,7 @@ fn the_store_and_the_archive_leave_the_work_to_their_parts() {
 
 #[test]
 fn no_type_of_the_control_plane_has_more_than_60_methods() {
-    let folders = ["net/src/", "net/control/src/"];
+    let folders = ["net/node/src/", "net/control/src/"];
     let is_wanted = |it: &Source| folders.iter().any(|folder| it.path.starts_with(folder));
     let net = Vec::from_iter(sources().into_iter().filter(is_wanted));
     for name in ["SystemState", "Catalog", "Control", "System"] {
@@ -282,12 +285,12 @@ fn reads_of_messages(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn only_compat_modules_decide_by_the_text_of_an_error() {
+fn no_code_decides_by_the_text_of_an_error() {
     assert_eq!(reads_of_messages("it.message\n  .get().contains(A)"), ["message.contains("]);
     assert_eq!(reads_of_messages("if message == A {} // why.find(B)"), ["message=="]);
 
     let mut findings = Vec::new();
-    for source in sources().iter().filter(|it| !has_word(&it.path, "compat")) {
+    for source in sources() {
         let reads = reads_of_messages(source.production());
         if reads.is_empty() == READS_TEXT.iter().any(|(path, _)| *path == source.path) {
             findings.push(format!("{}: {reads:?}", source.path));
@@ -377,7 +380,7 @@ fn core_reads_no_clock_and_touches_nothing_outside() {
 #[test]
 fn the_shard_knows_no_ring_and_no_runtime() {
     let sources = sources();
-    let machines = ["net/src/shard/", "net/src/partition/", "net/ring/src/link/"];
+    let machines = ["net/node/src/shard/", "net/node/src/partition/", "net/ring/src/link/"];
     let is_machine = |path: &str| machines.iter().any(|folder| path.starts_with(folder));
     let shard: Vec<_> = sources.iter().filter(|source| is_machine(&source.path)).collect();
     let words =
@@ -427,7 +430,7 @@ fn arrows_between_crates_point_down() {
             };
             // A package may ask for features of its own in its tests.
             for (other, other_rank) in RANKS.into_iter().filter(|(other, _)| *other != folder) {
-                let other = other.rsplit('/').next().unwrap();
+                let other = other.rsplit('/').next().unwrap().replace("node", "net");
                 if dependencies.contains_key(&format!("forebay-{other}")) && other_rank >= rank {
                     findings.push(format!("{folder} {section}: forebay-{other}"));
                 }
@@ -513,6 +516,15 @@ fn an_application_builds_nothing_of_the_server() {
         ["forebay-storage", "forebay-net", "forebay-features", "io-uring", "glommio", "hyper"];
     let findings = of_servers.into_iter().filter(has);
     assert_none("what forebay-client depends on", findings.map(str::to_owned).collect());
+}
+
+#[test]
+fn a_router_builds_neither_the_node_nor_the_client() {
+    let packages = resolved("--package forebay-router --edges no-dev");
+    let has = |name: &&str| packages.iter().any(|package| has_word(package, name));
+    assert!(has(&"forebay-ring") && has(&"forebay-control"), "{packages:?}");
+    let findings = ["forebay-net", "forebay-client"].into_iter().filter(has);
+    assert_none("what forebay-router depends on", findings.map(str::to_owned).collect());
 }
 
 #[test]

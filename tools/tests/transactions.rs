@@ -204,7 +204,7 @@ fn transfers_keep_their_sum_through_kills_pauses_splits_moves_and_restores() {
     signal(&transfers.child.0, "STOP");
     std::thread::sleep(CLIENT_FREEZE);
     signal(&transfers.child.0, "CONT");
-    admin(&nodes, &["join", &names[3], "--cluster", &names[1]]);
+    admin(&nodes, &["join", &names[3], "--node", &names[1]]);
     admin(&nodes, &["drain", &names[0]]);
     transfers.audit();
 

@@ -264,10 +264,6 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
     nodes.init(4);
     let table = create(&nodes.connect_patiently().await, "ledger", 2).await;
     nodes.wait_until_whole(3);
-    if nodes.format(0) < ClusterVersion::MOVES {
-        eprintln!("this release has no moves");
-        return drop(nodes.stop());
-    }
     let load = Load::begin_with_reads(&table, 0);
     for place in [0, 1] {
         nodes.end(place);
@@ -289,9 +285,7 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
     check(&table, &written).await;
     let limit = ["table", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
     let set = admin(&nodes, &limit);
-    // The released command printed this; e6edb9c has the second wording.
-    let has_partitions = set.contains("with 4 partition") || set.contains("of 4 partition(s)");
-    assert!(has_partitions && set.contains("500 write units"), "{set}");
+    assert!(set.contains("with 4 partition") && set.contains("500 write units"), "{set}");
     let show = [&limit[..3], &["--json"]].concat();
     let shown = admin(&nodes, &show);
     nodes.operator = None;

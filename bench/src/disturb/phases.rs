@@ -121,7 +121,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
         Phase::Rebuild => {
             // The first node stays, because it serves the API.
             let rebuild = async {
-                cluster.admin(["join", &natives[NODES], "--cluster", &natives[0]])?;
+                cluster.admin(["join", &natives[NODES], "--node", &natives[0]])?;
                 cluster.admin(["drain", &natives[NODES - 1]]).map(drop)
             };
             window.measure(rebuild).await?;

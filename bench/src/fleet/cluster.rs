@@ -378,7 +378,7 @@ impl Cluster {
 
     /// Creates an access key with all rights, and returns its id and secret.
     pub(crate) fn create_key(&self) -> Result<[String; 2], BenchError> {
-        let node = format!("--cluster={}", self.plan.natives[0]);
+        let node = format!("--node={}", self.plan.natives[0]);
         let words =
             ["keys", "create", "bench", "--read=*", "--write=*", "--admin=*", "--json", &node];
         let json: serde_json::Value = serde_json::from_str(&self.admin(words)?).unwrap_or_default();

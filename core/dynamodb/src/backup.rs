@@ -36,7 +36,7 @@ pub enum BackupAction {
     Window,
     /// The same before recovery is enabled. Only `dev`'s routers send it.
     Enable,
-    /// About exports or imports. Since cluster version 13.
+    /// About exports or imports.
     Transfer(Direction, TransferAction),
     /// Starts a backup of this name.
     Create(String),

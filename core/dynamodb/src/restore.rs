@@ -42,7 +42,7 @@ pub enum RestoreCommand {
         /// None opens the table.
         job: Option<String>,
     },
-    /// Lists the closed tables. An older release rejects it, and runs all restores on its own node.
+    /// Lists the closed tables.
     List,
     /// Waits up to a second for a router's call.
     Poll,

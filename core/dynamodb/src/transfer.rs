@@ -42,7 +42,7 @@ pub enum TransferAction {
     Cancel(String),
     /// Looks for an export at the request's place. The reply has a [`Place`].
     Inspect(Box<TransferRequest>),
-    /// An action that requires cluster version 15. Release 0.2.0 rejects it instead of ignoring its new members.
+    /// An action that requires cluster version 15.
     Gated(Box<TransferAction>),
     /// Lists transfers, the newest first.
     List {

@@ -6,7 +6,6 @@ use std::collections::BinaryHeap;
 use super::*;
 use crate::ids::TableId;
 use crate::liveness::Peer;
-use crate::message::compat::detail_of;
 use crate::time::Nanos;
 
 const MILLI: u64 = Nanos::PER_MILLI;
@@ -480,9 +479,6 @@ fn a_throttle_names_its_cause_and_limit() {
     );
     let name = "TableWriteProvisionedThroughputExceeded";
     assert_eq!(write.cause.name(write.operation), name);
-    let throttle_name = |message| detail_of(0, message).limit.map(|it| it.name());
-    assert_eq!(throttle_name("TableWriteProvisionedThroughputExceeded: so much"), Some(name));
-    assert_eq!(throttle_name("too many writes in flight"), None);
     let read = first(Operation::Read, Units::strong_read(1), 2);
     assert_eq!((read.cause, read.limit), (Cause::KeyRange, 3000));
     let consumed = shard.consumed(3);

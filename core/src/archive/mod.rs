@@ -51,7 +51,7 @@ pub struct ArchiveSettings {
     pub verify_seconds: u64,
     /// The rate at which verification reads the archive.
     pub verify_bytes_per_second: u64,
-    /// The time between two reads of all objects, unless it is the default. Since cluster version 16.
+    /// The time between two reads of all objects, unless it is the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub full_read_days: Option<u32>,
 }
@@ -87,7 +87,7 @@ pub struct ClusterArchive {
     pub is_on: bool,
     /// Those that a node stored last.
     pub settings: ArchiveSettings,
-    /// The folders that it had before, newest first. Since cluster version 13, like the next.
+    /// The folders that it had before, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<Ancestor>,
     /// Its claims to the folder. A response has them in [`ArchiveState::claims`] instead.
@@ -150,7 +150,7 @@ pub struct ArchiverReport {
     /// Its keys and drives.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encryption: EncryptionReport,
-    /// Its requests to the archive, and the seconds in which it has counted them. Earlier releases do not count.
+    /// Its requests to the archive, and the seconds in which it has counted them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub traffic: Option<(Traffic, u64)>,
 }
@@ -164,7 +164,7 @@ pub struct EncryptionReport {
     pub drives_encrypted: bool,
 }
 
-/// What the cluster has concluded from its nodes' [`EncryptionReport`]s. Since cluster version 13.
+/// What the cluster has concluded from its nodes' [`EncryptionReport`]s.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptionState {
     /// The active cluster key.
@@ -208,7 +208,7 @@ pub enum ArchiveCommand {
         /// Its id.
         table: u64,
     },
-    /// Logs the next claim, unless the cluster has left this folder. Since cluster version 13, like the next.
+    /// Logs the next claim, unless the cluster has left this folder.
     Claim {
         /// The folder.
         cluster_id: [u8; 16],
@@ -220,13 +220,12 @@ pub enum ArchiveCommand {
         /// The folder.
         cluster_id: [u8; 16],
     },
-    /// Sets [`Ancestor::is_adopted`]. Since cluster version 13.
+    /// Sets [`Ancestor::is_adopted`].
     Adopt {
         /// The folder.
         cluster_id: [u8; 16],
     },
-    /// Waits a moment, or until [`ArchiveState::deleting`] has another table. Only for the sender's own node, because
-    /// earlier releases do not know it.
+    /// Waits a moment, or until [`ArchiveState::deleting`] has another table.
     AwaitDeletion {
         /// The tables that the sender knows of, in order.
         known: Vec<u64>,
@@ -281,7 +280,7 @@ pub struct ArchiveState {
     /// In response to [`ArchiveCommand::Remember`]: the tables' restorable times. The archive's crate defines the entries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archived: BTreeMap<u64, u64>,
-    /// The leader knows [`ArchiveCommand::Holds`]. The holds outlast its term from cluster version 16 on.
+    /// The leader knows [`ArchiveCommand::Holds`]. The holds outlast its term.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_holds: bool,
     /// In response to [`ArchiveCommand::Holds`].

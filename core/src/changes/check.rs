@@ -1,4 +1,4 @@
-//! The verification of one partition against an index or another region. Since cluster version 14.
+//! The verification of one partition against an index or another region.
 //!
 //! The coordinator repeats an [`Order`] until the partition has complete [`Findings`]. The leader keeps the order in
 //! memory, for its pump. The findings are JSON in a [reserved row](crate::changes::rows::check_key), so the next leader's

@@ -26,7 +26,7 @@ pub enum Config {
     Stream {
         /// How long records stay.
         retention_micros: u64,
-        /// That of the table's settings, if those have a retention. Since cluster version 14.
+        /// That of the table's settings, if those have a retention.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         revision: Option<u64>,
     },
@@ -51,7 +51,7 @@ pub struct BaseConfig {
     pub stream_table: Option<u64>,
     /// When writes are slowed.
     pub limits: Limits,
-    /// Of a table that is or was global. Since cluster version 12.
+    /// Of a table that is or was global.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regions: Option<Regions>,
 }

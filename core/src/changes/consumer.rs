@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use super::brake::Brake;
 use super::{Config, IndexTarget, Place};
 use crate::admission::{Cause, Operation};
-use crate::message::compat::INDEX_THROTTLE;
 use crate::message::{ErrorDetail, ExceededLimit};
 
 /// The message of a write that is throttled because its table's local indexes or stream lag. It starts with a cause
@@ -41,7 +40,7 @@ pub enum Consumer {
 }
 
 impl Consumer {
-    /// The consumer that fills this index since cluster version 14.
+    /// The consumer that fills this index.
     #[must_use]
     pub fn of_index(target: &IndexTarget) -> Consumer {
         if target.index.is_local { Consumer::LocalIndexes } else { Consumer::Index(target.table) }
@@ -81,7 +80,7 @@ impl Consumer {
             return (LAG_THROTTLE.to_owned(), detail);
         };
         let message = format!(
-            "{INDEX_THROTTLE}{} lags behind its table; check that the index has leaders and enough write capacity",
+            "TableWriteProvisionedThroughputExceeded: the global index {} lags behind its table; check that the index has leaders and enough write capacity",
             index.name
         );
         (message, ErrorDetail { index: Some(index.name.as_str().into()), ..detail })

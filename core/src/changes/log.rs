@@ -93,10 +93,6 @@ pub struct LeaderWrite<'a> {
     /// Whether the archive may read this write from the same stored row as indexes, the stream and other regions do,
     /// which is a row of the change queue. If false, the archive's record is stored in a row of its own.
     pub may_share: bool,
-    /// Whether the cluster version allows a [reduced old image](Change::changed_indexes). The old image is the record's
-    /// copy of the item that the write replaces. A reduced one has only the key attributes of the affected indexes,
-    /// instead of the whole item.
-    pub may_reduce: bool,
 }
 
 /// A partition's change log as its leader sees it: the position of the newest record, and each consumer's cursor. The
@@ -124,6 +120,14 @@ impl ChangeLog {
     #[inline]
     pub fn queue_mut(&mut self) -> Option<&mut Queue> {
         if let QueuePhase::Running(queue) = &mut self.phase { Some(queue) } else { None }
+    }
+
+    /// Gives each consumer its own cursor, if the queue was stored with one cursor for all. See [`Queue::upgrade`].
+    #[inline]
+    pub fn migrate(&mut self) {
+        if let Some(queue) = self.queue_mut() {
+            queue.upgrade();
+        }
     }
 
     /// The configuration of the table's indexes, stream, TTL and regions. None if the partition has no configuration,
@@ -161,7 +165,7 @@ impl ChangeLog {
         let held_bytes_max =
             input.may_share.then(|| self.feed.budget_bytes() / FULL_DISK_BUDGET_PART);
         let change = queue.with_stream(Change { archived, ..change });
-        let base = self.base().filter(|_| input.may_reduce);
+        let base = self.base();
         let change = base.and_then(|base| to.reduced.of(base, change)).unwrap_or(change);
         Some(Compound::Queue(queue.change(change, held_bytes_max, time_micros, &mut to.change)))
     }

@@ -1,4 +1,4 @@
-//! Reduces a change's old image to what the partition's consumers need. Since cluster version 15.
+//! Reduces a change's old image to what the partition's consumers need.
 //!
 //! Only a stream with old images needs the entire item. An index needs to know whether its projection has changed, and
 //! then its old key. Other streams need to know that there was an item, and other regions need nothing.

@@ -211,13 +211,10 @@ impl Queue {
         queue
     }
 
-    /// Cluster version 14 is active: each consumer continues from the common cursor. That needs no record.
+    /// Lets each consumer continue from the common cursor, which formats before 14 store. That needs no record.
     #[inline]
     pub fn upgrade(&mut self) {
         if !std::mem::replace(&mut self.is_upgraded, true) {
-            if planted::has(Bug::SwitchSkipsBacklog) {
-                self.deliveries[0].cursor.position = self.head.position.saturating_sub(1);
-            }
             self.deliveries = consumer::follow(&[], &self.config, self.deliveries[0]);
         }
     }

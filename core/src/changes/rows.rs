@@ -70,7 +70,7 @@ pub fn state_key(group: GroupId) -> RowKey {
 }
 
 /// The key of the row whose presence marks a partition of a deleted table as closed to clients. The key comes directly
-/// after the key of the change feed's state. Since cluster version 13.
+/// after the key of the change feed's state.
 #[must_use]
 pub fn retired_key(group: GroupId) -> RowKey {
     key(group, STATE, 1)
@@ -78,7 +78,7 @@ pub fn retired_key(group: GroupId) -> RowKey {
 
 /// The key of the row that describes a partition's last forced recovery. In a forced recovery, an operator lets the
 /// surviving replicas continue after the group has lost its quorum. The key is in the same key range as that of
-/// `state_key`. Since cluster version 15.
+/// `state_key`.
 #[must_use]
 pub fn seal_key(group: GroupId) -> RowKey {
     key(group, STATE, 2)
@@ -103,7 +103,6 @@ pub fn config_key(group: GroupId) -> RowKey {
 
 /// The key of the row that holds the [sweep's](crate::sweep) cursor. The sweep is the background scan for expired rows,
 /// and its cursor is the encoded key that the scan has reached. This row's key directly follows that of `config_key`.
-/// Since cluster version 14.
 #[must_use]
 pub fn sweep_key(group: GroupId) -> RowKey {
     key(group, CONFIG, 1)
@@ -117,8 +116,7 @@ pub fn queue_state_key(group: GroupId) -> RowKey {
 }
 
 /// The key of the row with the [`Findings`](changes::check::Findings) of a verification, which compares this partition
-/// with an index or with another region. `target` is the id of the index's table, or of the other region's table. Since
-/// cluster version 14.
+/// with an index or with another region. `target` is the id of the index's table, or of the other region's table.
 #[must_use]
 pub fn check_key(group: GroupId, target: u64) -> RowKey {
     key(group, CONFIG, (1 << 63) | target)

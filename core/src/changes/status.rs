@@ -38,7 +38,7 @@ pub struct QueueStatus {
     /// Full disks leave the partition no majority with space. The shard fills this in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_full: bool,
-    /// The unfinished verifications; None before cluster version 14. The shard fills this in.
+    /// The unfinished verifications. The shard fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checks: Option<Vec<super::check::Order>>,
     /// The peers that lack records, by their tables' ids.

@@ -13,7 +13,6 @@
 //! | [`index`] | the keys and rows of an index, and the translation of queries |
 //! | [`stream`] | the keys and rows of streams |
 
-pub mod compat;
 pub mod index;
 pub mod stream;
 #[cfg(test)]

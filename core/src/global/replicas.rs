@@ -71,13 +71,13 @@ pub struct Regions {
     pub copy: u64,
     /// Values that were written before this time have reached all replicas (**Rule (region floor)**).
     pub floor_micros: u64,
-    /// This replica is being removed, and rejects writes. Since cluster version 13.
+    /// This replica is being removed, and rejects writes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_leaving: bool,
-    /// It has a [`Sharing`], so another region can disable its TTL. Since cluster version 13.
+    /// It has a [`Sharing`], so another region can disable its TTL.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shares_definition: bool,
-    /// See [`Safeguards::resync`]. Since cluster version 13.
+    /// See [`Safeguards::resync`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub resync: Option<Resync>,
 }
@@ -209,8 +209,8 @@ pub enum ReplicaChange {
         /// Another one's.
         region: String,
     },
-    /// Removes the replica in this region once its writes have arrived elsewhere, or at once before cluster version 13.
-    /// It keeps its items as an ordinary table.
+    /// Removes the replica in this region once its writes have arrived elsewhere. It keeps its items as an ordinary
+    /// table.
     Drain(String),
     /// The same, but an unreachable region is given up after a bounded wait.
     Remove(String),

@@ -35,8 +35,7 @@ pub struct Safeguards {
     pub missing: Missing,
     /// By peer.
     pub counters: BTreeMap<u64, Counters>,
-    /// This replica was removed without a loss, and its table is deleted once the others know that. Since cluster
-    /// version 15.
+    /// This replica was removed without a loss, and its table is deleted once the others know that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_deletion: bool,
 }

@@ -14,9 +14,7 @@ pub enum Mismatch {
     #[error("has not joined the cluster yet")]
     Unjoined,
     /// Upgrade the server, or correct the address.
-    #[error(
-        "runs a release that does not identify its cluster; upgrade it if it belongs to this one"
-    )]
+    #[error("runs a release older than 0.5.0; upgrade it if it belongs to this cluster")]
     Anonymous,
     /// Correct the address, or the configured id.
     #[error("belongs to another cluster: {found}, not {expected}")]
@@ -26,10 +24,8 @@ pub enum Mismatch {
         /// The client's.
         expected: ClusterId,
     },
-    /// Upgrade the routers and MemDS servers, or correct the address.
-    #[error(
-        "belongs to cluster {0}, but the servers in use do not identify that cluster as theirs"
-    )]
+    /// Try again later: this node has not joined a cluster yet.
+    #[error("belongs to cluster {0}, which this server has not joined")]
     Unconfirmed(ClusterId),
 }
 
@@ -124,15 +120,12 @@ impl Guard {
         let is_eligible = self.is_eligible(shown);
         match (&mut self.current, shown) {
             (Cluster(known), Cluster(other)) if known.id == other.id => {
-                known.is_upgraded |= other.is_upgraded;
                 if known.predecessors.is_empty() {
                     (known.alias, known.predecessors) = (other.alias, other.predecessors.clone());
                 }
             }
             (Cluster(known), Cluster(other)) if other.supersedes(known.id) => self.change(shown),
-            (Unjoined, _) if is_eligible => self.current = shown.clone(),
-            // A rolling upgrade. An upgraded cluster has no anonymous servers, so it is another one.
-            (Anonymous, Cluster(other)) if !other.is_upgraded => self.current = shown.clone(),
+            (Unjoined, Cluster(_)) if is_eligible => self.current = shown.clone(),
             _ => {}
         }
     }
@@ -160,8 +153,6 @@ impl Guard {
         match (&self.current, shown) {
             (Cluster(known), Cluster(other)) if known.id == other.id => Ok(()),
             (Cluster(_), Cluster(_)) if planted::has(Bug::TrustAnyCluster) => Ok(()),
-            (Cluster(known), Anonymous) if !known.is_upgraded => Ok(()),
-            (Anonymous, Anonymous) => Ok(()),
             (Unjoined, Unjoined) if configured.is_none() => Ok(()),
             (_, Unjoined) => Err(Mismatch::Unjoined),
             (_, Anonymous) => Err(Mismatch::Anonymous),
@@ -183,13 +174,6 @@ impl Guard {
         self.judge(self.servers.get(&address)?).err()
     }
 
-    /// Whether the `configured` servers are anonymous, and all those that they have led to have finished an upgrade.
-    #[must_use]
-    pub fn has_outdated(&self, configured: &[SocketAddr]) -> bool {
-        let mut others = self.servers.iter().filter(|it| !configured.contains(it.0)).peekable();
-        self.current == Anonymous && others.peek().is_some() && others.all(|it| *it.1 != Anonymous)
-    }
-
     /// For a client that reaches no server of its cluster: changes to another cluster if all `configured` names lead
     /// to it, each by one of its addresses. It never returns to a cluster that was replaced.
     pub fn follow_configured<'a>(
@@ -199,14 +183,16 @@ impl Guard {
         let shown = |name: &[SocketAddr]| name.iter().find_map(|at| self.servers.get(at));
         let shown = Vec::from_iter(configured.into_iter().map(shown));
         let Some(other) = shown.iter().flatten().next().copied().cloned() else { return };
-        // An anonymous cluster may be the same one, upgraded while this client was idle. Its dead nodes do not count.
-        let agrees = |it: &Option<&Affiliation>| {
-            it.map_or(self.current == Anonymous, |it| it.id() == other.id())
-        };
+        let agrees = |it: &Option<&Affiliation>| it.is_some_and(|it| it.id() == other.id());
         let is_replaced =
             self.current.identity().zip(other.id()).is_some_and(|(own, id)| own.supersedes(id));
         let is_other = self.judge(&other).is_err();
-        if shown.iter().all(agrees) && is_other && self.is_eligible(&other) && !is_replaced {
+        if shown.iter().all(agrees)
+            && is_other
+            && other.id().is_some()
+            && self.is_eligible(&other)
+            && !is_replaced
+        {
             self.change(&other);
         }
     }

@@ -101,7 +101,7 @@ pub struct ClusterIdentity {
     pub alias: Option<ClusterId>,
     /// The clusters that it has replaced.
     pub predecessors: Vec<ClusterId>,
-    /// Cluster version 15 is active, so all its servers identify themselves.
+    /// Always true. Release 0.5.0 would otherwise admit servers that do not identify their cluster.
     pub is_upgraded: bool,
 }
 
@@ -109,7 +109,7 @@ impl ClusterIdentity {
     /// A cluster of which only the id is known.
     #[must_use]
     pub fn of(id: ClusterId) -> ClusterIdentity {
-        ClusterIdentity { id, alias: None, predecessors: Vec::new(), is_upgraded: false }
+        ClusterIdentity { id, alias: None, predecessors: Vec::new(), is_upgraded: true }
     }
 
     /// Whether this cluster has replaced the other one.
@@ -141,7 +141,7 @@ pub enum Affiliation {
     /// A node that is in no cluster yet, or a router or MemDS server that has reached none.
     #[default]
     Unjoined,
-    /// Its release does not identify the cluster, or it has reached only servers of such a release.
+    /// Its release is older than 0.5.0, or it has reached only servers of such a release. No guard admits it.
     Anonymous,
     /// It belongs to this cluster.
     Cluster(ClusterIdentity),

@@ -79,35 +79,6 @@ fn another_cluster_is_followed_only_when_every_configured_name_leads_to_it() {
 }
 
 #[test]
-fn anonymous_servers_are_accepted_until_the_upgrade_is_finished() {
-    let (mut guard, upgrading) = (Guard::new(None), Cluster(ClusterIdentity::of(id(1))));
-    let servers = [Anonymous, cluster(2, &[]), upgrading.clone(), Anonymous];
-    assert_eq!(admits(&mut guard, servers), [true, false, true, true]);
-    assert_eq!(admits(&mut guard, [cluster(1, &[]), upgrading, Anonymous]), [true, true, false]);
-    assert_eq!(guard.generation(), 0);
-}
-
-#[test]
-fn a_client_that_missed_the_whole_upgrade_continues_although_a_configured_node_is_down() {
-    let mut guard = Guard::new(None);
-    assert_eq!(admits(&mut guard, [Anonymous, cluster(1, &[])]), [true, false]);
-    guard.follow_configured([at(1), at(2)].chunks(1));
-    assert_eq!(guard.current().id(), Some(id(1)));
-}
-
-#[test]
-fn a_stranger_at_one_address_does_not_replace_an_anonymous_cluster_that_responds() {
-    let mut guard = Guard::new(None);
-    guard.check(at(2), &Anonymous).unwrap();
-    guard.check(at(1), &cluster(1, &[])).unwrap_err();
-    guard.follow_configured([at(1), at(2)].chunks(1));
-    assert_eq!(*guard.current(), Anonymous);
-    assert!(guard.has_outdated(&[at(2)]) && !guard.has_outdated(&[at(1), at(2)]));
-    guard.check(at(3), &Anonymous).unwrap();
-    assert!(!guard.has_outdated(&[at(2)]));
-}
-
-#[test]
 fn a_nodes_roles_follow_no_other_cluster_and_report_a_successor() {
     let mut guard = Guard::of_node();
     assert_eq!(admits(&mut guard, [cluster(2, &[]), Anonymous]), [false; 2]);

@@ -25,7 +25,7 @@ pub enum PageContent {
     /// The read must be strongly consistent, and it charges no capacity.
     Delivered = 3,
     /// The rows of a vector index that are nearest to the [probe](crate::vector::Probe) before the archive. The page
-    /// has [its own size](crate::vector::Search::is_full). Since cluster version 15.
+    /// has [its own size](crate::vector::Search::is_full).
     Nearest = 4,
 }
 
@@ -48,11 +48,10 @@ impl Default for PageBudget {
 
 impl PageBudget {
     /// Finds out whether a partition has an item in the range: the page ends with the first one. It charges no
-    /// capacity. Earlier releases respond alike, but charge a read.
+    /// capacity.
     pub const PROBE: PageBudget = PageBudget { item_bytes_max: 0, content: PageContent::Count };
 
-    /// [`PageContent::Delivered`] for one consumer. A barrier reads no items, so the limit names the consumer. Earlier
-    /// releases ignore it, and wait for all.
+    /// [`PageContent::Delivered`] for one consumer. A barrier reads no items, so the limit names the consumer.
     #[must_use]
     pub fn barrier(consumer: Consumer) -> PageBudget {
         PageBudget { item_bytes_max: consumer.barrier_number(), content: PageContent::Delivered }

@@ -31,7 +31,7 @@ pub enum ChangeRequest {
     /// [page](super::JournalPage) names the groups with new records, and those that have left. A pump sends it only to
     /// its own node, at any cluster version.
     Follow(JournalCursor),
-    /// Reads the same journal without waiting. The page names the tables. Earlier releases reject it.
+    /// Reads the same journal without waiting. The page names the tables.
     ChangedTables(JournalCursor),
     /// Acknowledges records, and reads the next applied ones (**Rule (applied records)**) into
     /// [`ChangeReply::records`]. The first of [`ChangeReply::definitions`] has the [outcomes](super::ReadOutcome) of
@@ -64,13 +64,13 @@ pub enum CatalogRequest {
         /// The index's name; None for all.
         index: Option<String>,
     },
-    /// Sets [`ChangeReply::count`] to 1 until the table's deletion is complete. Needs cluster version 11.
-    /// For table 0, [`ChangeReply::records`] names the paired regions that have not greeted this leader.
+    /// Sets [`ChangeReply::count`] to 1 until the table's deletion is complete. For table 0, [`ChangeReply::records`]
+    /// names the paired regions that have not greeted this leader.
     Exists {
         /// Its id.
         table: u64,
     },
-    /// Changes a table's replicas. Needs cluster version 12.
+    /// Changes a table's replicas.
     ChangeReplicas {
         /// The table's id.
         table: u64,
@@ -78,7 +78,7 @@ pub enum CatalogRequest {
         change: String,
     },
     /// From another region: merges its greeting into the table of this name, or creates that table if the greeting asks
-    /// for it. The first of [`ChangeReply::definitions`] is the greeting in response. Needs cluster version 12.
+    /// for it. The first of [`ChangeReply::definitions`] is the greeting in response.
     Greet {
         /// The recipient's region.
         to: String,
@@ -93,7 +93,7 @@ pub enum CatalogRequest {
 /// See [`ChangeRequest::Partition`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PartitionRequest {
-    /// Logs a [`Config`](crate::changes::Config), in JSON, if it is news. Needs cluster version 10.
+    /// Logs a [`Config`](crate::changes::Config), in JSON, if it is news.
     Configure(String),
     /// Like [`ChangeRequest::Read`], for all consumers of one partition together.
     Read {
@@ -132,11 +132,11 @@ pub enum PartitionRequest {
         /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule (checked clock)**).
         now_micros: u64,
     },
-    /// Of a global table. Needs cluster version 12. The box keeps the other requests' encoding.
+    /// Of a global table. The box keeps the other requests' encoding.
     Global(Box<GlobalRequest>),
-    /// A [`CheckRequest`](crate::changes::check::CheckRequest), in JSON. Needs cluster version 14.
+    /// A [`CheckRequest`](crate::changes::check::CheckRequest), in JSON.
     Check(String),
-    /// Like [`PartitionRequest::Apply`], for a backfill's rows, which yield to other writes. Needs cluster version 16.
+    /// Like [`PartitionRequest::Apply`], for a backfill's rows, which yield to other writes.
     Fill {
         /// Encoded keys and [rows](crate::derived::Row).
         rows: Vec<(Vec<u8>, Vec<u8>)>,
@@ -172,14 +172,14 @@ pub enum GlobalRequest {
         /// Encoded keys and values.
         rows: Vec<(Vec<u8>, Vec<u8>)>,
     },
-    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item. [`ChangeReply::count`] is the
-    /// bytes that were read, or 0 from older releases.
+    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item. [`ChangeReply::count`] is the bytes
+    /// that were read.
     Hashes {
         /// The slice starts after this key.
         after: Vec<u8>,
     },
     /// Reads a slice like [`GlobalRequest::Hashes`], but returns only the sum of the rows' digests for each of some
-    /// adjacent key ranges, in [`ChangeReply::records`]. Releases before cluster version 16 cannot decode it.
+    /// adjacent key ranges, in [`ChangeReply::records`].
     Sums {
         /// The slice starts after this key.
         after: Vec<u8>,

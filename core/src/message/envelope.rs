@@ -26,9 +26,6 @@
 //! decode the other fields, because the values of unknown fields come after all known ones. So a field that is only a
 //! hint can be sent to any peer that reads envelopes. A field that the receiver must not ignore needs a new cluster
 //! version.
-//!
-//! Older releases do not read envelopes. For such a peer, the [`Encoding`] is `Released`, and the sender converts the
-//! same information to [older forms](super::compat).
 
 use rkyv::util::AlignedVec;
 
@@ -54,19 +51,6 @@ const OVERLOAD: u32 = 1 << 13;
 const QUEUED: u32 = 1 << 14;
 
 const _: () = assert!(Stamp::BYTES == 48 && PageBudget::BYTES == 5 && Absent::BYTES == 24);
-
-/// How a sender writes envelopes on one connection. Receivers read both encodings.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Encoding {
-    /// The encoding of older releases, whose frames have no envelope. The sender converts the envelope's information to
-    /// the [forms that those releases read](super::compat). Every connection uses this encoding until the handshake has
-    /// shown that the peer reads envelopes.
-    #[default]
-    Released,
-    /// The envelope is sent as the fields that this module defines. A connection uses this encoding once the handshake
-    /// has shown that the peer reads those fields.
-    Fields,
-}
 
 /// Which consumed capacity the reply to a request must report, like DynamoDB's ReturnConsumedCapacity. An error reply
 /// never reports capacity.
@@ -130,7 +114,7 @@ pub struct Envelope<'a> {
     /// each metadata record only once. If several results of the reply have the same record, the later ones then hold
     /// only the position of the first.
     pub takes_references: bool,
-    /// Whether the server has seen the client's offer to use [`Encoding::Fields`] on this connection. Only the reply in
+    /// Whether the server has seen the client's offer to read envelopes on this connection. Only the reply in
     /// which a node describes itself to the client has this flag.
     pub accepts_offer: bool,
     /// The id of a Put, Delete or Update that a router sends, by which the leader recognises a retry of the write. The
@@ -162,7 +146,7 @@ pub struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// The envelope without fields. A frame with this envelope has the same bytes in both variants of `Encoding`.
+    /// The envelope without fields.
     pub const EMPTY: Envelope<'a> = Envelope {
         is_sheddable: false,
         report: Report::Nothing,

@@ -107,10 +107,15 @@ impl From<&ItemError> for ErrorCode {
     }
 }
 
+/// The message of [`ErrorCause::Undecodable`].
+pub const UNDECODABLE: &str = "the payload is not a valid message";
+/// The message of [`ErrorCause::TablesLoading`].
+pub const TABLES_LOADING: &str = "tables are being loaded";
+
 /// What an error means beyond its [`ErrorCode`]. Code decides by this, and never by an error's message.
 ///
 /// A cause travels in the [`Envelope`](super::Envelope) as its position in this list, so add new ones at the end.
-/// Released binaries know only the causes that have a phrase in [`compat::cause_of`](super::compat::cause_of).
+/// The Rust client of release 0.5.0 finds its `refusal_cause` in the message, so the words of those errors must stay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorCause {

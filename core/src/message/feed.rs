@@ -37,8 +37,7 @@ pub enum FeedRequest {
         /// The lowest group id of the page.
         from: u64,
     },
-    /// One page of a narrower list; see [`survey_feeds`](super::survey_feeds). A release that does not know cluster
-    /// version 14 rejects it.
+    /// One page of a narrower list; see [`survey_feeds`](super::survey_feeds).
     Survey {
         /// Which partitions.
         scope: SurveyScope,
@@ -50,7 +49,7 @@ pub enum FeedRequest {
 /// See [`FeedRequest::Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedCommand {
-    /// Begins a run, if there is none or it is [finished](FeedStatus::is_finished). Needs cluster version 9.
+    /// Begins a run, if there is none or it is [finished](FeedStatus::is_finished).
     Begin {
         /// The backlog at which the leader stops the feed.
         budget_bytes: u64,

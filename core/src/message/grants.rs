@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Both lists come in pages. A last entry for table 0 marks that: in a request it has the page's number, and in a
-//! reply it says that another page follows. Earlier releases ignore it like any unknown table, and send whole lists.
+//! reply it says that another page follows.
 
 use rkyv::{Archive, Serialize};
 

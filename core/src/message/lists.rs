@@ -1,29 +1,20 @@
 //! Reads a shard's lists of partitions page by page, over any transport (**Rule (bounded messages)**).
 //!
 //! The pages are not a snapshot: a partition that the shard begins to lead meanwhile may be only in the next list.
-//! A release from before cluster version 13 rejects the request for a page, and is then asked for the complete list.
-//! The active version cannot decide that, because the shard may be another region's.
 
-use super::{
-    ChangeReply, ChangeRequest, ErrorCause, FeedReply, FeedRequest, HasCause, PartitionQueue,
-};
+use super::{ChangeReply, ChangeRequest, FeedReply, FeedRequest, PartitionQueue};
 
 /// The partitions that a shard leads: of these tables, or with none, all that have a queue.
 ///
 /// # Errors
 /// The first error of `call`.
-pub async fn list_queues<E: HasCause, F: Future<Output = Result<ChangeReply, E>>>(
+pub async fn list_queues<E, F: Future<Output = Result<ChangeReply, E>>>(
     tables: Vec<u64>,
     mut call: impl FnMut(ChangeRequest) -> F,
 ) -> Result<Vec<PartitionQueue>, E> {
     let (mut partitions, mut from) = (Vec::new(), 0);
     loop {
-        let page = match call(ChangeRequest::ListFrom { tables: tables.clone(), from }).await {
-            Err(error) if error.cause() == ErrorCause::Undecodable => {
-                return Ok(call(ChangeRequest::List { tables }).await?.partitions);
-            }
-            page => page?,
-        };
+        let page = call(ChangeRequest::ListFrom { tables: tables.clone(), from }).await?;
         partitions.extend(page.partitions);
         if page.count <= from {
             return Ok(partitions);
@@ -36,18 +27,13 @@ pub async fn list_queues<E: HasCause, F: Future<Output = Result<ChangeReply, E>>
 ///
 /// # Errors
 /// As [`list_queues`].
-pub async fn list_feeds<E: HasCause, F: Future<Output = Result<FeedReply, E>>>(
+pub async fn list_feeds<E, F: Future<Output = Result<FeedReply, E>>>(
     mut from: u64,
     mut call: impl FnMut(FeedRequest) -> F,
 ) -> Result<FeedReply, E> {
     let mut partitions = Vec::new();
     loop {
-        let mut page = match call(FeedRequest::ListFrom { from }).await {
-            Err(error) if error.cause() == ErrorCause::Undecodable => {
-                return call(FeedRequest::List).await;
-            }
-            page => page?,
-        };
+        let mut page = call(FeedRequest::ListFrom { from }).await?;
         partitions.append(&mut page.partitions);
         match page.records.first_chunk().map(|next| u64::from_le_bytes(*next)) {
             Some(next) if next > from => from = next,

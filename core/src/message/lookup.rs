@@ -10,7 +10,7 @@
 //! # References
 //! If a request's envelope has [`takes_references`](super::Envelope::takes_references), the reply carries each record
 //! once. A later result has two bytes in its place: the little-endian index of the first result with that record. No
-//! record is so short. An older server ignores the field, and an older router never sets it.
+//! record is so short.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
@@ -35,10 +35,9 @@ pub struct Question<'a> {
 
 impl Question<'_> {
     /// In place of a table id: `key` is a table's name, and the answer has that table's record. Table ids are odd.
-    /// MemDS servers that predate cluster version 7 know no such table.
     pub const BY_NAME: u64 = 2;
     /// In place of a table id: `key` is a [`BoundaryQuery`](crate::routing::BoundaryQuery), and
-    /// [`RouteAnswer::partition`] is its result. MemDS servers that predate cluster version 16 know no such table.
+    /// [`RouteAnswer::partition`] is its result.
     pub const BOUNDARIES: u64 = 4;
 }
 

@@ -21,7 +21,6 @@
 
 mod budget;
 mod change;
-pub mod compat;
 mod consumed;
 mod delivery;
 mod envelope;
@@ -46,13 +45,12 @@ pub use change::{
     ArchivedPartitionRequest, CatalogRequest, ChangeReply, ChangeRequest, GlobalRequest,
     PartitionQueue, PartitionRequest,
 };
-pub use compat::split_consumed;
 pub use consumed::{IndexUnits, StepIndexUnits};
 pub use delivery::{JournalCursor, JournalPage, LogRead, ReadOutcome};
-pub use envelope::{Encoding, Envelope, OwnedEnvelope, Report, Tag};
+pub use envelope::{Envelope, OwnedEnvelope, Report, Tag};
 pub use error::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, ErrorDetail, ErrorReply,
-    ExceededLimit, HasCause, NotLeaderReply,
+    ExceededLimit, HasCause, NotLeaderReply, TABLES_LOADING, UNDECODABLE,
 };
 pub use eventual::{
     ArchivedEventual, ArchivedLag, ArchivedLagging, EVENTUAL_VERSION, Eventual, Lag, Lagging,
@@ -220,6 +218,15 @@ impl Kind {
     #[must_use]
     pub fn has_layout(self, version: u16) -> bool {
         version == version_of(self) || version == EVENTUAL_VERSION && self.is_read()
+    }
+
+    /// The error message of a `receiver` for a request whose version or envelope does not suit this kind.
+    #[must_use]
+    pub fn unsupported(self, version: u16, receiver: &str) -> String {
+        match self.has_layout(version) {
+            true => format!("this {receiver} does not accept {self:?} with this envelope"),
+            false => format!("{self:?} version {version} is not supported by this {receiver}"),
+        }
     }
 
     #[inline]

@@ -91,7 +91,7 @@ pub use wal_check::{ArchivedRemembered, ArchivedStanding, Remembered, Standing};
 use crate::version::ClusterVersion;
 
 /// Oldest version of this protocol that this program speaks.
-pub const PEER_PROTOCOL_OLDEST: u16 = 1;
+pub const PEER_PROTOCOL_OLDEST: u16 = ClusterVersion::OLDEST.protocol();
 /// Newest version of this protocol that this program speaks.
 pub const PEER_PROTOCOL_NEWEST: u16 = ClusterVersion::NEWEST.protocol();
 

@@ -14,7 +14,7 @@ pub struct DescribeSettingsRequest<'a> {
     pub name: &'a str,
 }
 
-/// Store a table's settings. Needs cluster version 7.
+/// Store a table's settings.
 #[derive(Debug, Archive, Serialize)]
 pub struct ConfigureTableRequest<'a> {
     /// Which table.
@@ -35,7 +35,7 @@ pub enum ConfigureTarget<'a> {
     /// [`ErrorCode::ConditionFailed`](super::ErrorCode::ConditionFailed) unless the new revision follows the stored one.
     Existing(u64),
     /// A replica of a [global table](crate::global). The settings are empty or [`ReplicaAction::NEVER_GIVE_UP`], and
-    /// the reply is a [`SettingsReply`]. Needs cluster version 12.
+    /// the reply is a [`SettingsReply`].
     Replica {
         /// What to do with it.
         action: ReplicaAction,
@@ -57,15 +57,14 @@ pub enum ReplicaAction {
     /// Has its next verification begin now.
     Verify,
     /// Resynchronizes all replicas. The region is the one to [trust](crate::global::Missing), empty, or
-    /// [`ReplicaAction::ANY_REGION`]. Needs cluster version 13.
+    /// [`ReplicaAction::ANY_REGION`].
     Repair,
-    /// Makes the definition here that of all replicas; the region is ignored. Needs cluster version 13.
+    /// Makes the definition here that of all replicas; the region is ignored.
     ShareDefinition,
 }
 
 impl ReplicaAction {
-    /// The settings of a removal that waits for an unreachable region. A node from before cluster version 13 ignores
-    /// them, whereas it would reject another action.
+    /// The settings of a removal that waits for an unreachable region.
     pub const NEVER_GIVE_UP: &[u8] = b"wait";
     /// The region of a repair that restores every item that any replica has.
     pub const ANY_REGION: &str = "*";

@@ -1,6 +1,6 @@
 //! Surveys: lists of a shard's feeds whose cost follows the changes, and the evidence that a partition is idle.
 
-use super::{ErrorCause, FeedReply, FeedRequest, HasCause, list_feeds};
+use super::{FeedReply, FeedRequest};
 use crate::digest::Digest;
 use crate::routing::KeyRange;
 
@@ -28,7 +28,7 @@ pub struct Survey {
     pub next: Option<u64>,
     /// For the next [`SurveyScope::Since`]. None if the shard has lost a leadership since the requested one.
     pub serial: Option<u64>,
-    /// By group. Empty before cluster version 14, and while the shard's clock is in doubt.
+    /// By group. Empty while the shard's clock is in doubt.
     pub standings: Vec<Standing>,
 }
 
@@ -56,22 +56,17 @@ impl Standing {
     }
 }
 
-/// All pages of a survey. An older release lists all its partitions instead, without a serial.
+/// All pages of a survey.
 ///
 /// # Errors
-/// As [`list_feeds`].
-pub async fn survey_feeds<E: HasCause, F: Future<Output = Result<FeedReply, E>>>(
+/// The first error of `call`.
+pub async fn survey_feeds<E, F: Future<Output = Result<FeedReply, E>>>(
     scope: SurveyScope,
     mut call: impl FnMut(FeedRequest) -> F,
 ) -> Result<(FeedReply, Survey), E> {
     let (mut partitions, mut all, mut from) = (Vec::new(), Survey::default(), 0);
     loop {
-        let mut page = match call(FeedRequest::Survey { scope, from }).await {
-            Err(error) if error.cause() == ErrorCause::Undecodable => {
-                return Ok((list_feeds(0, call).await?, Survey::default()));
-            }
-            page => page?,
-        };
+        let mut page = call(FeedRequest::Survey { scope, from }).await?;
         let survey: Survey = serde_json::from_slice(&page.records).unwrap_or_default();
         partitions.append(&mut page.partitions);
         all.standings.extend(survey.standings);

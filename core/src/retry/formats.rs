@@ -1,6 +1,6 @@
 //! The bytes of a request's [`Stamp`], of the response [`Absent`], and of a log entry's [`RetryRecord`].
 //!
-//! All exist since cluster version 16, and their numbers are little-endian. A stamp and a retry record begin alike:
+//! Their numbers are little-endian. A stamp and a retry record begin alike:
 //!
 //! | offset | bytes | field of the [`WriteAttempt`] |
 //! |---|---|---|

@@ -1,5 +1,5 @@
-//! The table settings of cluster version 13: on-demand maxima, warm throughput, and the KMS key that `dev` describes.
-//! Version 14 adds the stream's retention, and version 15 the recovery period.
+//! Further table settings: on-demand maxima, warm throughput, and the KMS key that `dev` describes. Version 14 adds the
+//! stream's retention, and version 15 the recovery period.
 //!
 //! They are one JSON attribute of the [settings](TableSettings). Released clients omit it when they rewrite those, so
 //! the system group keeps the stored one unless a request has its own.
@@ -15,7 +15,7 @@ use crate::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN};
 /// The largest on-demand maximum or warm throughput, in units a second.
 pub const THROUGHPUT_UNITS_MAX: u64 = 1_000_000;
 
-/// The settings of a table that need cluster version 13 or later.
+/// The settings of a table that are stored apart from the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExtendedSettings {
@@ -25,10 +25,10 @@ pub struct ExtendedSettings {
     pub indexes: BTreeMap<String, Throughput>,
     /// The ARN for `SSEDescription`, or empty. Nothing is encrypted with it.
     pub kms_key: String,
-    /// How long the table's streams keep a record; None is 24 hours. Since cluster version 14.
+    /// How long the table's streams keep a record; None is 24 hours.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_retention_seconds: Option<u64>,
-    /// The table's recovery period; 0 is the cluster's. In a request, None keeps the stored one. Since cluster version 15.
+    /// The table's recovery period; 0 is the cluster's. In a request, None keeps the stored one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery_days: Option<u32>,
 }
@@ -86,7 +86,7 @@ impl TableSettings {
         self.extended.as_ref()?.recovery_days.filter(|days| *days > 0)
     }
 
-    /// Changes it. A table that never had one stays within cluster version 14.
+    /// Changes it.
     pub fn set_recovery_days(&mut self, days: Option<u32>) {
         if self.recovery_days() != days {
             self.extended.get_or_insert_default().recovery_days = Some(days.unwrap_or(0));
@@ -100,7 +100,7 @@ impl TableSettings {
         index.map_or(extended.table, |name| extended.indexes.get(name).copied().unwrap_or_default())
     }
 
-    /// Changes them. A table that never had any stays within cluster version 12.
+    /// Changes them.
     pub fn set_throughput(&mut self, index: Option<&str>, throughput: Throughput) {
         if self.throughput(index) == throughput {
             return;

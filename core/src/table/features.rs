@@ -1,7 +1,7 @@
 //! A table's *features*: its secondary indexes, its stream and its TTL.
 //!
 //! Users declare [`Features`]. The system group keeps their [`FeatureState`], and a [`Derived`] with each hidden table
-//! that holds an index or the streams. All three are stored as JSON, from cluster version 10 on.
+//! that holds an index or the streams. All three are stored as JSON.
 //!
 //! A *revision* names one change of a table's features. It is the time of that change in microseconds since 1970, and
 //! it rises with every change.
@@ -18,7 +18,6 @@ use crate::global::{Missing, ReplicaChange, Replicas, Sharing};
 use crate::item::{Item, ItemRef, MapRef, ValueRef};
 use crate::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use crate::vector::VECTOR_INDEXES_MAX;
-use crate::version::ClusterVersion;
 
 /// Global indexes of one table.
 pub const GLOBAL_INDEXES_MAX: usize = 20;
@@ -251,7 +250,7 @@ pub struct FeatureState {
     pub streams: Vec<Stream>,
     /// The table has had a stream, and keeps its stream table.
     pub has_stream_table: bool,
-    /// Of a table that is or was global. Since cluster version 12.
+    /// Of a table that is or was global.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<Replicas>,
 }
@@ -382,8 +381,7 @@ impl FeatureState {
         if let Some(replicas) = self.replicas.as_ref().filter(|it| it.regions.has_peers()) {
             let change =
                 ReplicaChange::Resync { after: replicas.regions.copy, has_lost_values: true };
-            let changed =
-                self.change_replicas(table, &change, ClusterVersion::FORCED_RECOVERY, now_micros);
+            let changed = self.change_replicas(table, &change, now_micros);
             changed.expect("the table has replicas");
         }
     }
@@ -393,7 +391,6 @@ impl FeatureState {
         &mut self,
         table: u64,
         change: &ReplicaChange,
-        version: ClusterVersion,
         now_micros: u64,
     ) -> Result<(), String> {
         let mut next = self.clone();
@@ -433,11 +430,9 @@ impl FeatureState {
             }
             _ => {}
         }
-        if version >= ClusterVersion::COMPLETENESS {
-            replicas.safeguards.get_or_insert_default();
-            if matches!(change, ReplicaChange::Add { .. }) && !replicas.regions.has_peers() {
-                replicas.sharing = Some(Sharing::default());
-            }
+        replicas.safeguards.get_or_insert_default();
+        if matches!(change, ReplicaChange::Add { .. }) && !replicas.regions.has_peers() {
+            replicas.sharing = Some(Sharing::default());
         }
         replicas.change(change, revision);
         if self.replicas.as_ref().is_some_and(|it| it.regions == replicas.regions) {

@@ -1,7 +1,7 @@
 //! Table settings: what the DynamoDB API lets an application declare about a table.
 //!
-//! The system group stores them as the attribute `settings` of the table's item, from cluster version 7 on. They are
-//! not part of the [`TableRecord`](super::TableRecord), which every MemDS response carries.
+//! The system group stores them as the attribute `settings` of the table's item. They are not part of the
+//! [`TableRecord`](super::TableRecord), which every MemDS response carries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,14 +50,14 @@ pub struct TableSettings {
     pub archive_disabled: bool,
     /// Tag values by key.
     pub tags: BTreeMap<String, String>,
-    /// Where a restored table came from. Since cluster version 9; applications cannot change it.
+    /// Where a restored table came from. Applications cannot change it.
     pub restore: Option<Restore>,
-    /// Since cluster version 13. In a request, None keeps the stored ones.
+    /// In a request, None keeps the stored ones.
     pub extended: Option<ExtendedSettings>,
-    /// Indexes, stream and TTL. Since cluster version 10.
+    /// Indexes, stream and TTL.
     pub features: Features,
     /// The indexes that an import has added unasked. Programs from before imports did so create them afterwards, which
-    /// succeeds once. Earlier releases drop it when they rewrite the settings.
+    /// succeeds once.
     pub imported_indexes: BTreeSet<String>,
     /// How far they are. Applications cannot change it.
     pub feature_state: FeatureState,

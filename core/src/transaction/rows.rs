@@ -130,7 +130,7 @@ impl Receipt {
     }
 }
 
-/// A stored [`Claim`], since cluster version 13. It is among the receipts, and expires as they do.
+/// A stored [`Claim`]. It is among the receipts, and expires as they do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClaimRow {
     pub(super) claim: Claim,

@@ -6,7 +6,7 @@
 //! | with a principal | the token's hash, varied by the actions' digest | the token's hash, varied by the principal |
 //!
 //! So the principals share the receipt of an equal request, and only a principal's own claim rejects a different one.
-//! Native clients and the routers of release 0.4.0 have no principal.
+//! Native clients have no principal.
 
 /// The low bits of a name, which [`varied`] changes. The other bits keep a token's rows on one page, and tell a lock of
 /// the same token from a conflict.

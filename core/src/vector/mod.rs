@@ -1,4 +1,4 @@
-//! Vector indexes, and their exact search. Since cluster version 15.
+//! Vector indexes, and their exact search.
 //!
 //! ```text
 //!   item, with a list of numbers ─► pump ─► row, with packed f32 ─► each partition's nearest rows ─► the router's

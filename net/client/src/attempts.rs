@@ -49,7 +49,7 @@ impl Failure {
     fn trace(&self, shard: SocketAddr) {
         let outcome = match self {
             Failure::Connect(_, error) => Outcome::of_io_error(error),
-            Failure::Lost(lost) => Outcome::of_loss(lost),
+            Failure::Lost(lost) => lost.outcome(),
             Failure::Late => Outcome::Timeout,
             Failure::Refused(Refusal { leader: Some(leader), .. }) => {
                 return trace::note(*leader, None);

@@ -398,7 +398,6 @@ async fn write_part(
     let mut results = Vec::with_capacity(part.indices.len());
     let mut pending = part.indices;
     let mut refusals = 0;
-    let mut tally = table.client().tally.as_deref();
     loop {
         let operations = pending.iter().map(|index| {
             let (delete, bytes) = &writes[*index];
@@ -421,15 +420,9 @@ async fn write_part(
             }
         };
         let (mut busy, mut left_by) = (Vec::new(), ErrorCode::Overloaded);
-        let mut was_too_old = false;
         for (index, outcome) in pending.iter().zip(outcomes) {
             match outcome {
                 Outcome::Written => results.push((*index, Ok(()))),
-                // A router has divided the batch, and one of its nodes does not say what is consumed.
-                Outcome::Refused(ErrorCode::UnsupportedVersion) if tally.is_some() => {
-                    was_too_old = true;
-                    busy.push(*index);
-                }
                 Outcome::Refused(code @ (ErrorCode::Overloaded | ErrorCode::NotLeader)) => {
                     if code == ErrorCode::NotLeader {
                         table.client().inner.cluster.forget_leader(part.target.place.group);
@@ -445,10 +438,6 @@ async fn write_part(
             }
         }
         pending = busy;
-        if was_too_old && let Some(tally) = tally.take() {
-            tally.was_not_understood();
-            continue;
-        }
         refusals += 1;
         let may_retry = refusals <= table.client().inner.config.retries_max;
         if pending.is_empty() {

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::message::ErrorCause;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ use super::deadline::Deadline;
 use super::endpoint::{Endpoint, State};
 use super::error::ClientError;
 use super::guard::SharedGuard;
-use super::transport::lock;
+use forebay_wire::lock;
 
 /// A discovery waits this part of its time for an address that has failed before.
 const RETRY_PART: u32 = 25;
@@ -165,9 +166,9 @@ impl Cluster {
     }
 
     /// Takes in what `endpoint`'s node has said of itself, if that is new. A refusal is returned.
-    pub(super) fn hear(&self, endpoint: &Endpoint) -> Option<(u16, String)> {
+    pub(super) fn hear(&self, endpoint: &Endpoint) -> Option<(u16, ErrorCause, String)> {
         match endpoint.take_news()? {
-            Hello::Refused { code, message } => Some((code, message)),
+            Hello::Refused { code, cause, message } => Some((code, cause, message)),
             Hello::Node { id, shards } => {
                 self.learn(endpoint.addr().ip(), id, &shards);
                 None

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_core::identity::{Affiliation, Mismatch};
-use forebay_core::message::{ArchivedDescribeNodeReply, Encoding, Envelope, ErrorCode, Kind};
+use forebay_core::message::{ArchivedDescribeNodeReply, Envelope, ErrorCause, ErrorCode, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -34,9 +34,10 @@ use super::config::ClientConfig;
 use super::error::Lost;
 use super::exchange::{Exchange, GivenUp, NoReply};
 use super::guard::{self, Pass, SharedGuard};
-use super::transport::{Transport, lock};
+use super::transport::Transport;
 use super::wire::{Call, Received};
 use crate::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
+use forebay_wire::lock;
 
 /// Bytes asked of the socket at a time.
 const READ_BYTES: usize = 64 * 1024;
@@ -85,16 +86,18 @@ pub(super) enum Hello {
     Refused {
         /// An [`forebay_core::message::ErrorCode`]'s number.
         code: u16,
+        /// What the error means beyond its code.
+        cause: ErrorCause,
         /// The node's words.
         message: String,
     },
 }
 
 impl Hello {
-    fn read(frame: &Frame<'_>) -> io::Result<Hello> {
-        let received = Received::new(frame, &Envelope::EMPTY);
+    fn read(frame: &Frame<'_>, envelope: &Envelope<'_>) -> io::Result<Hello> {
+        let received = Received::new(frame, envelope);
         if let Some((code, message)) = received.closing_error() {
-            return Ok(Hello::Refused { code, message });
+            return Ok(Hello::Refused { code, cause: received.cause(), message });
         }
         let reply = match guard::reply_in(frame) {
             Some(reply) if reply.node.shards.is_empty() => {
@@ -102,6 +105,7 @@ impl Hello {
                     "this is a MemDS server; send requests to a router, or to a storage node";
                 return Ok(Hello::Refused {
                     code: ErrorCode::UnknownKind as u16,
+                    cause: ErrorCause::Other,
                     message: message.to_owned(),
                 });
             }
@@ -186,12 +190,12 @@ impl Connection {
             io::Result::Ok((stream, transport, inbox, hello))
         });
         let opened = opened.await.unwrap_or_else(|late| Err(late.into()));
-        let (stream, transport, inbox, (hello, shown, encoding)) =
+        let (stream, transport, inbox, (hello, shown)) =
             opened.inspect_err(|_| guard.with(|it| it.unreachable(addr)))?;
         let pass = shown.map(|shown| guard.admit(addr, shown)).transpose().map_err(rejected)?;
         let is_refused = pass.is_none();
         let shared = Arc::new(Shared {
-            exchange: Mutex::new(Exchange::new(encoding)),
+            exchange: Mutex::new(Exchange::new()),
             room: Semaphore::new(config.in_flight_max),
             writable: Notify::new(),
             busy: Notify::new(),
@@ -310,7 +314,7 @@ async fn handshake(
     stream: &mut TcpStream,
     transport: &Transport,
     inbox: &mut Inbox,
-) -> io::Result<(Hello, Option<Affiliation>, Encoding)> {
+) -> io::Result<(Hello, Option<Affiliation>)> {
     let (mut out, mut sealed) = (SendBuf::new(), SendBuf::new());
     guard::append_request(&mut out);
     stream.write_all(transport.seal(&out, &mut sealed)?).await?;
@@ -324,12 +328,9 @@ async fn handshake(
         let (mut hello, mut broken) = (None, None);
         transport.unseal(&piece[..bytes], |plain| {
             let received = inbox.receive_opened(plain, |frame, envelope| {
-                let shown = (frame.correlation == SIGN_OF_LIFE)
-                    .then(|| guard::affiliation_in(frame).unwrap_or(Affiliation::Anonymous));
-                hello = Some(
-                    Hello::read(frame)
-                        .map(|hello| (hello, shown, guard::agreed_encoding(envelope))),
-                );
+                let shown =
+                    (frame.correlation == SIGN_OF_LIFE).then(|| guard::shown_in(frame, envelope));
+                hello = Some(Hello::read(frame, envelope).map(|hello| (hello, shown)));
             });
             broken = broken.take().or(received.err());
         })?;

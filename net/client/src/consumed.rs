@@ -22,16 +22,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use forebay_core::admission::Units;
 use forebay_core::message::Kind;
 use forebay_core::routing;
-use tokio::time::Instant;
-
-/// After a node that is too old to say what was consumed, none is asked for so long: each would cost a second
-/// request.
-const SILENCE: Duration = Duration::from_secs(10);
 
 /// What was consumed of one table, by DynamoDB's names.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,7 +39,7 @@ pub struct ConsumedCapacity {
     pub read_capacity_units: f64,
     /// By writes.
     pub write_capacity_units: f64,
-    /// Whether that is all. Nodes that run a release from before this was counted do not say what they took.
+    /// Whether every response has reported what it consumed.
     pub is_complete: bool,
 }
 
@@ -88,7 +82,6 @@ struct Counts {
     read: Units,
     written: Units,
     misses_some: bool,
-    silent_until: Option<Instant>,
 }
 
 /// Of one table.
@@ -100,16 +93,6 @@ pub(super) struct Tally {
 impl Tally {
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether nodes are asked at the moment.
-    pub(super) fn asks(&self) -> bool {
-        self.counts().silent_until.is_none_or(|until| Instant::now() >= until)
-    }
-
-    /// A node does not know the question.
-    pub(super) fn was_not_understood(&self) {
-        self.counts().silent_until = Some(Instant::now() + SILENCE);
     }
 
     /// A request of this kind was answered; None if that does not say what was consumed.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::{Item, ItemError};
 use forebay_core::key::KeyError;
-use forebay_core::message::{ErrorCause, ErrorCode, compat};
+use forebay_core::message::{ErrorCause, ErrorCode};
 use forebay_core::table::TableError;
 
 use crate::frame::FrameError;
@@ -22,9 +22,12 @@ pub enum ClientError {
     /// node was asked again already, as often as the configuration says, and a leader was looked for
     /// all the time that there was.
     #[error("refused ({}): {message}", code.name())]
+    #[non_exhaustive]
     Refused {
         /// The named reason.
         code: ErrorCode,
+        /// What the error means beyond its code.
+        cause: ErrorCause,
         /// For a person.
         message: String,
         /// When it may help to try again.
@@ -123,9 +126,8 @@ impl ClientError {
     /// What the node's error means beyond its code, if the node refused.
     #[must_use]
     pub fn refusal_cause(&self) -> Option<ErrorCause> {
-        let ClientError::Refused { code, message, .. } = self else { return None };
-        // The released type has no field for the cause.
-        Some(compat::cause_of(*code as u16, message))
+        let ClientError::Refused { cause, .. } = self else { return None };
+        Some(*cause)
     }
 
     /// The node's reason, if it refused.
@@ -149,8 +151,19 @@ impl ClientError {
     }
 
     /// A refusal without more than its code.
-    pub(super) fn refused(code: ErrorCode, message: impl Into<String>) -> ClientError {
-        ClientError::Refused { code, message: message.into(), retry_after: None, item: None }
+    pub fn refused(code: ErrorCode, message: impl Into<String>) -> ClientError {
+        ClientError::refused_because(code, ErrorCause::Other, message.into(), None)
+    }
+
+    /// A refusal with its cause, and the delay after which a retry may help.
+    #[must_use]
+    pub fn refused_because(
+        code: ErrorCode,
+        cause: ErrorCause,
+        message: String,
+        retry_after: Option<Duration>,
+    ) -> ClientError {
+        ClientError::Refused { code, cause, message, retry_after, item: None }
     }
 }
 

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use forebay_core::message::{DescribeNodeRequest, Encoding, Envelope};
+use forebay_core::message::{DescribeNodeRequest, Envelope};
 
 use tokio::time::Instant;
 
@@ -83,7 +83,6 @@ struct Slot {
 /// One connection's queued and sent requests.
 #[derive(Debug)]
 pub(super) struct Exchange {
-    encoding: Encoding,
     slots: Vec<Slot>,
     free: Vec<u32>,
     queue: VecDeque<u32>,
@@ -106,9 +105,8 @@ enum Probe {
 }
 
 impl Exchange {
-    pub(super) fn new(encoding: Encoding) -> Exchange {
+    pub(super) fn new() -> Exchange {
         Exchange {
-            encoding,
             slots: Vec::new(),
             free: Vec::new(),
             queue: VecDeque::new(),
@@ -161,7 +159,7 @@ impl Exchange {
         });
         let mut frame = self.spares.pop().unwrap_or_default();
         let generation = self.slots[slot as usize].generation;
-        call.encode(&mut frame, self.encoding, u64::from(generation) << 32 | u64::from(slot));
+        call.encode(&mut frame, u64::from(generation) << 32 | u64::from(slot));
         self.slots[slot as usize].state = State::Queued(frame);
         self.queue.push_back(slot);
         Ok((slot, self.queue.len() == 1))
@@ -332,7 +330,7 @@ mod tests {
     fn begin(exchange: &mut Exchange) -> u32 {
         let request =
             GetRequest { table: 1, epoch: 1, key: b"key", projection: None, consistent: true };
-        let encode = |out: &mut SendBuf, _, correlation: u64| append(out, correlation, &request);
+        let encode = |out: &mut SendBuf, correlation: u64| append(out, correlation, &request);
         exchange.begin(&Call::new(&encode, Kind::Get, true)).unwrap().0
     }
 
@@ -360,7 +358,7 @@ mod tests {
 
     #[test]
     fn requests_that_are_queued_together_leave_together_in_order() {
-        let mut exchange = Exchange::new(Encoding::Fields);
+        let mut exchange = Exchange::new();
         (0..3).for_each(|slot| assert_eq!(begin(&mut exchange), slot));
         assert_eq!(leaving(&mut exchange), [1 << 32, 1 << 32 | 1, 1 << 32 | 2]);
         assert!(leaving(&mut exchange).is_empty());
@@ -368,7 +366,7 @@ mod tests {
 
     #[test]
     fn a_request_that_was_not_sent_is_withdrawn_by_its_caller() {
-        let mut exchange = Exchange::new(Encoding::Fields);
+        let mut exchange = Exchange::new();
         let (first, second, third) =
             (begin(&mut exchange), begin(&mut exchange), begin(&mut exchange));
         assert!(matches!(exchange.give_up(first), GivenUp::Unsent));
@@ -380,7 +378,7 @@ mod tests {
 
     #[test]
     fn slots_are_used_again_under_another_correlation() {
-        let mut exchange = Exchange::new(Encoding::Fields);
+        let mut exchange = Exchange::new();
         for generation in 1..100 {
             let slot = begin(&mut exchange);
             let correlation = generation << 32;
@@ -393,7 +391,7 @@ mod tests {
 
     #[test]
     fn a_late_reply_falls_and_a_false_one_is_an_error() {
-        let mut exchange = Exchange::new(Encoding::Fields);
+        let mut exchange = Exchange::new();
         let slot = begin(&mut exchange);
         let correlation = leaving(&mut exchange)[0];
         assert!(matches!(exchange.give_up(slot), GivenUp::Sent));
@@ -410,7 +408,7 @@ mod tests {
 
     #[test]
     fn a_reply_at_the_last_moment_counts() {
-        let mut exchange = Exchange::new(Encoding::Fields);
+        let mut exchange = Exchange::new();
         let slot = begin(&mut exchange);
         let correlation = leaving(&mut exchange)[0];
         answer(&mut exchange, correlation).unwrap();
@@ -420,7 +418,7 @@ mod tests {
 
     #[test]
     fn only_requests_under_way_make_a_silence_and_anything_that_arrives_ends_it() {
-        let (mut exchange, began) = (Exchange::new(Encoding::Fields), Instant::now());
+        let (mut exchange, began) = (Exchange::new(), Instant::now());
         let after = |millis| began + Duration::from_millis(millis);
         let mut out = SendBuf::new();
         let silence = |exchange: &Exchange, at| exchange.silence(after(at)).as_millis();
@@ -452,7 +450,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_connection_tells_sent_from_unsent() {
-        let mut exchange = Exchange::new(Encoding::Fields);
+        let mut exchange = Exchange::new();
         let sent = begin(&mut exchange);
         leaving(&mut exchange);
         let unsent = begin(&mut exchange);

@@ -63,7 +63,7 @@ impl Table {
         self.add_index_with_key(name, schema.into(), projected).await
     }
 
-    /// The same for a key of up to four partition and four sort attributes, which needs cluster version 13.
+    /// The same for a key of up to four partition and four sort attributes.
     pub async fn add_index_with_key(
         &self,
         name: &str,
@@ -194,7 +194,7 @@ impl Table {
         Ok(Duration::from_micros(self.settings().await?.1.stream_retention_micros()))
     }
 
-    /// Sets that time, from 10 seconds to the default of 24 hours. Older records are deleted. Needs cluster version 14.
+    /// Sets that time, from 10 seconds to the default of 24 hours. Older records are deleted.
     pub async fn set_stream_retention(&self, retention: Duration) -> Result<(), ClientError> {
         let [min, max] = [RETENTION_MICROS_MIN, RETENTION_MICROS].map(Duration::from_micros);
         if !(min..=max).contains(&retention) {

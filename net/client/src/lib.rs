@@ -66,9 +66,6 @@ mod error;
 mod exchange;
 mod expression;
 mod features;
-pub mod frame;
-#[doc(hidden)]
-pub mod guard;
 mod index;
 mod operator;
 mod page;
@@ -78,7 +75,6 @@ mod regions;
 mod replicas;
 mod stream;
 mod table;
-pub mod tls;
 mod transaction;
 mod transport;
 mod wire;
@@ -113,6 +109,11 @@ pub use forebay_core::message::{ErrorCause, ErrorCode};
 pub use forebay_core::table::{
     IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, StreamView, TableDescription,
 };
+
+#[doc(hidden)]
+pub use forebay_wire::guard;
+#[doc(inline)]
+pub use forebay_wire::{frame, tls};
 
 pub use addresses::IntoAddresses;
 #[doc(inline)]
@@ -261,7 +262,7 @@ impl Client {
             let error = match connected {
                 // The node may have said why before it closed.
                 Err(source) => match inner.cluster.hear(&endpoint) {
-                    Some((code, words)) => refused_hello(code, words),
+                    Some((code, cause, words)) => refused_hello(code, cause, words),
                     None => ClientError::Connect { addr: endpoint.addr().to_string(), source },
                 },
                 Ok(()) => match inner.cluster.hear(&endpoint) {
@@ -275,7 +276,7 @@ impl Client {
                         });
                     }
                     None => attempts::no_shard(0),
-                    Some((code, words)) => refused_hello(code, words),
+                    Some((code, cause, words)) => refused_hello(code, cause, words),
                 },
             };
             failed = Some(error);
@@ -424,8 +425,8 @@ impl Client {
     ) -> Result<Received, ClientError> {
         let Inner { cluster, config, .. } = &*self.inner;
         let envelope = Envelope { budget: Some(PageBudget::barrier(consumer)), ..Envelope::EMPTY };
-        let encode = |out: &mut SendBuf, encoding, correlation| {
-            frame::append_with(out, encoding, correlation, &envelope, request)
+        let encode = |out: &mut SendBuf, correlation| {
+            frame::append_with(out, correlation, &envelope, request)
         };
         let call = Call::new(&encode, M::KIND, true);
         Attempts::new(cluster, config, call, place, deadline).run().await
@@ -441,45 +442,30 @@ impl Client {
         check_size(request)?;
         let Inner { cluster, config, turn, .. } = &*self.inner;
         let tally = self.tally.as_deref().filter(|_| M::KIND.reports_consumed());
-        let mut asks = tally.is_some_and(Tally::asks);
-        loop {
-            let report = if asks { Report::Table } else { Report::Nothing };
-            let encode = |out: &mut SendBuf, encoding, correlation| {
-                frame::append_with(
-                    out,
-                    encoding,
-                    correlation,
-                    &Envelope { report, ..Envelope::EMPTY },
-                    request,
-                )
-            };
-            let call = Call::new(&encode, M::KIND, leads);
-            let attempts =
-                Attempts::new(cluster, config, call, place, deadline).within(self.generation);
-            let attempts = match leads {
-                true => attempts,
-                false => attempts.begin_at(turn.fetch_add(1, Ordering::Relaxed)),
-            };
-            let answer = attempts.run().await;
-            let Some(tally) = tally else { return answer };
-            match &answer {
-                Ok(received) => tally.add(M::KIND, received.consumed()),
-                Err(error) if asks && error.code() == Some(ErrorCode::UnsupportedVersion) => {
-                    tally.was_not_understood();
-                    asks = false;
-                    continue;
-                }
-                Err(_) => {}
-            }
-            return answer;
+        let report = if tally.is_some() { Report::Table } else { Report::Nothing };
+        let envelope = Envelope { report, ..Envelope::EMPTY };
+        let encode = |out: &mut SendBuf, correlation| {
+            frame::append_with(out, correlation, &envelope, request)
+        };
+        let call = Call::new(&encode, M::KIND, leads);
+        let attempts =
+            Attempts::new(cluster, config, call, place, deadline).within(self.generation);
+        let attempts = match leads {
+            true => attempts,
+            false => attempts.begin_at(turn.fetch_add(1, Ordering::Relaxed)),
+        };
+        let received = attempts.run().await?;
+        if let Some(tally) = tally {
+            tally.add(M::KIND, received.consumed());
         }
+        Ok(received)
     }
 }
 
 /// The error for a node whose first words were a refusal.
-fn refused_hello(code: u16, words: String) -> ClientError {
+fn refused_hello(code: u16, cause: ErrorCause, words: String) -> ClientError {
     match ErrorCode::from_wire(code) {
-        Some(code) => ClientError::refused(code, words),
+        Some(code) => ClientError::refused_because(code, cause, words, None),
         None => ClientError::Protocol(ProtocolError::ErrorCode { code }),
     }
 }

@@ -59,8 +59,7 @@ impl ShardLink {
         let deadline = Deadline::after(self.1.request_timeout);
         let unreachable = |source| ClientError::Connect { addr: self.0.addr().to_string(), source };
         let connection = self.0.connection(deadline).await.map_err(unreachable)?;
-        let encode = |out: &mut SendBuf, _, correlation| encode(out, correlation);
-        let called = connection.call(&Call::new(&encode, kind, true), deadline.at).await;
+        let called = connection.call(&Call::new(encode, kind, true), deadline.at).await;
         called.map_err(|error| match error {
             CallError::NoReply(no_reply) => ClientError::Lost(no_reply.lost),
             CallError::Deadline { .. } => deadline.timeout(),

@@ -172,7 +172,7 @@ impl Regions {
                 Ok(value) => break Ok(value),
                 Err(error) => error,
             };
-            let is_outage = Outcome::of_error(&error).is_failure();
+            let is_outage = error.outcome().is_failure();
             if is_outage && !region.is_down.swap(true, Relaxed) {
                 tokio::spawn(probe(Arc::downgrade(region), table.to_owned()));
             }
@@ -190,7 +190,7 @@ impl Regions {
         };
         if let Some(counts) = self.counts.get() {
             let success = if failure.is_some() { Outcome::Retried } else { Outcome::Succeeded };
-            let outcome = result.as_ref().map_or_else(Outcome::of_error, |_| success);
+            let outcome = result.as_ref().map_or_else(ClientError::outcome, |_| success);
             lock(counts).add(table, RequestCounts::one(kind, outcome));
         }
         result
@@ -206,7 +206,7 @@ async fn probe(region: Weak<Region>, table: String) {
         let described = async {
             region.client().await?.with_request_timeout(FAILOVER_AFTER).describe_table(&table).await
         };
-        let has_failed = described.await.is_err_and(|error| Outcome::of_error(&error).is_failure());
+        let has_failed = described.await.is_err_and(|error| error.outcome().is_failure());
         passed = if has_failed { 0 } else { passed + 1 };
     }
     region.upgrade().inspect(|region| region.is_down.store(false, Relaxed));

@@ -19,8 +19,8 @@ use super::deadline::Deadline;
 use super::error::ClientError;
 use super::page::{Query, Scan};
 use super::read::Get;
-use super::transport::lock;
 use super::write::{Delete, Put, Update};
+use forebay_wire::lock;
 
 /// A description does not show every split, so the signs of one may never cease.
 const BACKGROUND_REFRESH_INTERVAL: Duration = Duration::from_secs(10);

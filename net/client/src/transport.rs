@@ -6,8 +6,9 @@
 //! ```
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use forebay_wire::lock;
 use tokio::net::TcpStream;
 
 use crate::frame::SendBuf;
@@ -75,9 +76,4 @@ impl Transport {
         lock(sealed).records.seal(plain, out).map_err(io_error)?;
         Ok(out)
     }
-}
-
-/// Locks a mutex, also after a panic of its last holder.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,8 +7,8 @@ use forebay_core::admission::Units;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, EVENTUAL_VERSION, Encoding, Envelope, ErrorCause,
-    ErrorCode, Kind, Message, version_of,
+    ArchivedErrorReply, ArchivedNotLeaderReply, EVENTUAL_VERSION, Envelope, ErrorCause, ErrorCode,
+    Kind, Message, version_of,
 };
 use forebay_core::routing;
 use rkyv::api::high::{HighSerializer, HighValidator, to_bytes_in};
@@ -58,8 +58,8 @@ impl<E> Writer<E> for Measure {
     }
 }
 
-/// Appends a request's frame, in a connection's encoding and with a correlation id.
-type Encode<'a> = dyn Fn(&mut SendBuf, Encoding, u64) + Sync + 'a;
+/// Appends a request's frame with a correlation id.
+type Encode<'a> = dyn Fn(&mut SendBuf, u64) + Sync + 'a;
 
 /// A request that may be encoded several times, once for each connection that it is tried on.
 #[derive(Clone, Copy)]
@@ -75,8 +75,8 @@ impl<'a> Call<'a> {
         Call { encode, request: routing::Request::new(kind, needs_leader) }
     }
 
-    pub(super) fn encode(&self, out: &mut SendBuf, encoding: Encoding, correlation: u64) {
-        (self.encode)(out, encoding, correlation);
+    pub(super) fn encode(&self, out: &mut SendBuf, correlation: u64) {
+        (self.encode)(out, correlation);
     }
 }
 
@@ -244,6 +244,7 @@ impl Refusal {
         }
         ClientError::Refused {
             code: self.code,
+            cause: self.cause,
             message: self.message,
             retry_after: self.retry_after,
             item: self.item.map(Box::new),

@@ -56,7 +56,7 @@ pub enum Verdict {
     Failed,
 }
 
-/// One event in the audit log. The system group and the archive store this JSON, from cluster version 13 on.
+/// One event in the audit log. The system group and the archive store this JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The record's position in its log. Positions start at 1, and have no gaps.

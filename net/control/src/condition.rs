@@ -10,7 +10,7 @@ pub enum Stall {
     Disk(DiskFault),
     /// The network between the shard and the peer that observes it loses large packets.
     LargePackets,
-    /// The shard reports no fault that would explain the stall. The shard may be overloaded, or run an older release.
+    /// The shard reports no fault that would explain the stall. The shard may be overloaded.
     Unexplained,
 }
 

@@ -4,7 +4,7 @@
 //! stores these settings, but only three nodes have a member of that group. On the other nodes, the command takes the
 //! settings from this file. The file is a JSON object. Its field `archive` has the settings of the archive (the backup
 //! storage), as the system group stores them. Its field `tables` has, by table id, the bytes of the item that the
-//! system group keeps for each table. Older releases ignore the file.
+//! system group keeps for each table.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -18,8 +18,8 @@
 //! JSON is encoded and decoded through non-generic functions, such as [`admin::AdminCommand::from_json`], which are
 //! compiled only here. If another crate called serde's generic functions itself, it would compile that code again.
 
-use forebay_client::frame;
 use forebay_ring::{link, machine, rejections, ring, tls};
+use forebay_wire::frame;
 
 pub mod admin;
 pub mod audit;

@@ -18,6 +18,7 @@
 
 mod disk_io;
 mod histogram;
+mod names;
 mod notes;
 mod partition;
 mod refusal_log;
@@ -30,11 +31,12 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
 pub use disk_io::{DiskIo, DiskTask};
-use forebay_client::availability::TableCounts;
 use forebay_core::ids::ShardId;
 use forebay_core::message::peer::HelloRefusal;
 use forebay_core::overload::Bottleneck;
+use forebay_wire::availability::TableCounts;
 pub use histogram::{LatencyHistogram, LatencySum};
+pub use names::METRIC_NAMES;
 pub use notes::{ConditionNote, LeaveNote, RiskNote};
 pub use partition::PartitionStatus;
 pub use refusal_log::{Line, ShardsLog};

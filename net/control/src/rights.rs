@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use forebay_client::tls::{REGION_PREFIX, Role};
 use forebay_dynamodb::auth::{Rights, check_pattern};
+use forebay_wire::tls::{REGION_PREFIX, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::Sender;
@@ -42,8 +42,7 @@ impl std::fmt::Display for Limit {
     }
 }
 
-/// The restrictions and revocations of certificates. The system group, the archive and every node store this JSON, from
-/// cluster version 13 on.
+/// The restrictions and revocations of certificates. The system group, the archive and every node store this JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// The policy's version number, which grows with every change. It is at least the wall-clock time of the change, in

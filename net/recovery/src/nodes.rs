@@ -15,7 +15,6 @@ use forebay_control::recover::{
 };
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
-use forebay_core::version::ClusterVersion;
 use forebay_services::{CallError, Reply, Transport};
 use futures_util::future::{join_all, try_join_all};
 
@@ -88,12 +87,6 @@ impl Nodes {
     pub(crate) async fn check(&mut self, request: &Request) -> Result<()> {
         let (answers, mut problems) = (self.describe_all().await?, Vec::new());
         let list = self.topology.clone();
-        if list.version < ClusterVersion::FORCED_RECOVERY {
-            let (needed, active) = (ClusterVersion::FORCED_RECOVERY, list.version);
-            return Err(Error::Refused(format!(
-                "an online recovery requires cluster version {needed} (active: {active}); see the manual's page on upgrades"
-            )));
-        }
         for (place, node) in list.nodes.iter().enumerate().filter(|(_, it)| !it.is_gone()) {
             let (name, first) = (node.name(), peer_of(place, ShardId(0)));
             let knows = |it: &NodeDescription| {

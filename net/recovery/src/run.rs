@@ -13,7 +13,6 @@ use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
-use forebay_core::version::ClusterVersion;
 use futures_util::{StreamExt, stream};
 
 use crate::leader::Leader;
@@ -142,7 +141,7 @@ impl Recovery {
                     if view.has_lost_system() {
                         let group = view.groups.get(&GroupId::SYSTEM);
                         let survivor = group.and_then(|it| it.candidate()).map(|it| it.0);
-                        let donor = view.system_donor(self.nodes.topology.version);
+                        let donor = view.system_donor();
                         report.add_system(&view, survivor, donor.is_some());
                     }
                     report.add_waiting(&view);
@@ -302,7 +301,7 @@ impl Recovery {
             stored.claims.adopt(&archive.folder(ClusterId(stored.cluster_id)).claims().await?);
         }
         let replicas = view.groups.get(&GroupId::SYSTEM).map_or(&[][..], |it| &it.replicas);
-        let donor = view.system_donor(nodes.topology.version);
+        let donor = view.system_donor();
         // The new group of an interrupted run may lack the donor's secrets.
         let survivor = self.leaders.get(&GroupId::SYSTEM).filter(|_| donor.is_none());
         let leader = match survivor {
@@ -611,9 +610,6 @@ impl Recovery {
         }
         let mut is_doubt_lost = true;
         let obstacle = match self.archive(view)? {
-            _ if self.nodes.topology.version < ClusterVersion::SUPERSEDING_RUNS => {
-                format!("that requires cluster version {}", ClusterVersion::SUPERSEDING_RUNS)
-            }
             None => "the command has left the archive out".to_owned(),
             // Each further attempt would delay another range.
             Some(_) if self.is_archive_unwritable.get() => return Ok(()),

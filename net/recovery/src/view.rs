@@ -12,7 +12,6 @@ use forebay_core::derived;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
-use forebay_core::version::ClusterVersion;
 use futures_util::future::try_join_all;
 
 use crate::leader::Leader;
@@ -63,11 +62,10 @@ impl View {
 
     /// The replica whose state a new system group begins with, because the newest survivors cannot vote: they were
     /// put back from snapshots, for example.
-    pub(crate) fn system_donor(&self, version: ClusterVersion) -> Option<&ReplicaReport> {
+    pub(crate) fn system_donor(&self) -> Option<&ReplicaReport> {
         let candidate = self.groups.get(&GroupId::SYSTEM)?.candidate();
         let has_voter = candidate.and_then(|it| self.replica(it.0)).is_some_and(|it| !is_new(it));
-        let is_needed = !has_voter && version >= ClusterVersion::RECOVERED_SECRETS;
-        self.system_replica().filter(|it| is_needed && !is_new(it))
+        self.system_replica().filter(|it| !has_voter && !is_new(it))
     }
 
     /// The replicas that have the keys of a lost range, each with its group's quorum.

@@ -5,13 +5,15 @@
 #![allow(missing_docs, reason = "this is no API: an item is public only for the servers' crates")]
 
 pub mod accept;
+pub mod clients;
 pub mod lane;
 pub mod large_buffers;
 pub mod link;
 pub mod lobby;
+pub mod log_span;
 pub mod machine;
 pub mod rejections;
 pub mod ring;
 pub mod tls;
 
-use forebay_client::frame;
+use forebay_wire::frame;

@@ -6,5 +6,6 @@ pub mod memds;
 pub mod role;
 pub mod router;
 
-use forebay_net::{admin, audit, clients, frame, metrics, operator, rights};
-use forebay_ring::{lane, large_buffers, machine, ring, tls};
+use forebay_control::{admin, audit, metrics, operator, rights};
+use forebay_ring::{clients, lane, large_buffers, machine, ring, tls};
+use forebay_wire::frame;

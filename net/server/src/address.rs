@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use forebay_core::message::ErrorCause;
 use serde::{Deserialize, Deserializer, de};
 
-use crate::compat::{UNRESOLVED, unresolved_name};
 use crate::exit::{Exit, Failure};
 
 /// How long a starting server waits for DNS.
 const NAMES_WAIT: Duration = Duration::from_secs(60);
 /// How long one of a name's several addresses may take to accept a connection.
 const PROBE_WAIT: Duration = Duration::from_secs(1);
+/// The words of the error for a well-formed host name. Serde passes a configuration's errors on only as text.
+const UNRESOLVED: &str = "the host name does not resolve";
 
 /// Repeats `attempt` while it fails because a name does not resolve. After `NAMES_WAIT`, the exit code lets a service
 /// manager restart the server.
@@ -23,7 +24,8 @@ pub fn await_names<T>(attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Fai
             Err(failure) => failure,
             result => return result,
         };
-        let Some(cause) = unresolved_name(&failure.message) else { return Err(failure) };
+        let cause = failure.message.lines().find(|line| line.contains(UNRESOLVED));
+        let Some(cause) = cause else { return Err(failure) };
         if since.is_none() {
             super::console::note(&format!("waiting up to {NAMES_WAIT:?} for DNS: {cause}"));
         }

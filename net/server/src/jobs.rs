@@ -7,7 +7,7 @@ use forebay_services::scheduler::JobStatus;
 use serde::{Deserialize, Serialize};
 
 use crate::admin_client::survey::{Survey, SurveyedNode};
-use crate::admin_client::{compat, try_ask, unexpected};
+use crate::admin_client::{try_ask, unexpected};
 use crate::exit::{Exit, Failure};
 
 /// A job is shown as stalled after this time. The alert `ForebayJobStalled` waits longer.
@@ -92,9 +92,6 @@ fn ask(node: &SurveyedNode) -> Result<Jobs, Failure> {
             serde_json::from_str(&json).map_err(|it| Failure::new(Exit::Other, it.to_string()))
         }
         Ok(_) => Err(unexpected(node.shards[0])),
-        Err(it) if compat::is_unknown_command(&it) => {
-            Err(Failure::new(Exit::Other, "it runs an older release"))
-        }
         Err(it) => Err(it.failure),
     }
 }

@@ -16,7 +16,6 @@ pub mod address;
 pub mod admin_client;
 pub mod archive;
 pub mod availability;
-mod compat;
 pub mod config;
 pub mod console;
 pub mod dev_cluster_file;

@@ -54,7 +54,7 @@ pub(crate) enum Finding {
         name: Name,
         error: String,
     },
-    /// The table was restorable at this time, and retention has not deleted that. Since cluster version 15.
+    /// The table was restorable at this time, and retention has not deleted that.
     Vanished {
         from_micros: u64,
     },

@@ -32,7 +32,6 @@ mod audit;
 mod backup;
 mod chunks;
 mod claims;
-pub mod compat;
 mod definition;
 mod error;
 mod expiry;

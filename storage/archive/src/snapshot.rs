@@ -25,7 +25,6 @@ pub(crate) struct Snapshot {
     pub(crate) plain_totals: Option<Totals>,
     /// By run.
     pub(crate) anchors: Vec<Anchor>,
-    /// Since cluster version 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_ranges: bool,
 }

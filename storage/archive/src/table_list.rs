@@ -6,7 +6,7 @@ use crate::definition::Definition;
 use crate::error::Error;
 use crate::folders::ClusterFolder;
 
-/// A cluster's tables, without the internal ones. Since cluster version 13.
+/// A cluster's tables, without the internal ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableList {
     /// By id. Their settings say only whether they are archived, and when their deletion began.

@@ -107,7 +107,7 @@ impl PageStore {
         }
     }
 
-    /// Writes pages of version 2 from now on. Earlier releases cannot read them.
+    /// Writes the current version of pages from now on.
     pub fn allow_version_2(&mut self) {
         self.cache.raise_page_version(PageVersion::V2);
     }

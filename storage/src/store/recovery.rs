@@ -16,9 +16,9 @@
 //!
 //! Recovery runs before the shard serves, with blocking I/O through [`BlockingDisk`].
 
-mod compat;
 mod error;
 mod members;
+mod migrate;
 mod salvage;
 mod startup;
 

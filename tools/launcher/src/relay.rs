@@ -241,7 +241,7 @@ mod tests {
             az: 0,
             incarnation: 1,
             authentication: Authentication::Dev,
-            version: ClusterVersion::FIRST,
+            version: ClusterVersion::OLDEST,
         };
         let to = Expected { node_id: [3; 16], peer: 99 * SHARDS_PER_NODE, shard: 0, az: 0 };
         let mut bytes = SendBuf::new();

@@ -233,9 +233,9 @@ pub struct Options {
     pub disks: bool,
     /// The disks fill up, and a user frees them. With odd seeds, nodes crash meanwhile.
     pub full_disks: bool,
-    /// The cluster begins at version 12 or 13, and is upgraded while its indexers stand still.
+    /// The indexers stand still for four seconds halfway through the run.
     pub backlogs: bool,
-    /// Stores move pages all the time. The cluster is upgraded halfway, so its trees have pages of both versions.
+    /// Stores move pages all the time.
     pub page_moves: bool,
     /// Nothing happens but that nodes are restarted one after the other, and clients write on.
     pub restarts: bool,

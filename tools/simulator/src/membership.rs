@@ -15,8 +15,7 @@
 //! The end of a log is lost under the same rules, because its members are lost with it: some part of what
 //! the node's marks vouch for, at the end of its process or in a power cut that hits everybody.
 //!
-//! An older backup is restored only if the peers have recorded a later WAL position since it was made. Under
-//! cluster version 1 they record none.
+//! An older backup is restored only if the peers have recorded a later WAL position since it was made.
 //!
 //! **Rejoining** works as in `forebay node`: once a second, the system group's leader probes the addresses of
 //! missing nodes, and a node there that has no cluster replaces the old one. If the node has also moved, an

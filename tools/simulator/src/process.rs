@@ -17,8 +17,8 @@ use forebay_archive::{LocalBoxFuture, Runtime, Scratch, timeout};
 use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedGetReply, ArchivedPageReply, ArchivedSettingsReply,
-    ArchivedTableReply, ChangeReply, ChangeRequest, DescribeNodeRequest, Encoding, Envelope,
-    ErrorCause, ErrorCode, Kind, Message, PageBudget, PageContent, QueryRequest,
+    ArchivedTableReply, ChangeReply, ChangeRequest, DescribeNodeRequest, Envelope, ErrorCause,
+    ErrorCode, Kind, Message, PageBudget, PageContent, QueryRequest,
 };
 use forebay_core::time::Nanos;
 use forebay_net::client::guard;
@@ -241,10 +241,7 @@ impl<S> Host<S> {
     pub(super) async fn send_barrier(&self, shard: SocketAddr, query: &QueryRequest<'_>) -> Reply {
         let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
         let envelope = Envelope { budget: Some(budget), ..Envelope::EMPTY };
-        // This host does not wait for the response to its offer.
-        let append = |out: &mut SendBuf, number| {
-            frame::append_with(out, Encoding::Released, number, &envelope, query)
-        };
+        let append = |out: &mut SendBuf, number| frame::append_with(out, number, &envelope, query);
         decode(self.exchange(shard, append).await)
     }
 

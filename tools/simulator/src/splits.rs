@@ -18,7 +18,6 @@ use forebay_core::item::ItemRef;
 use forebay_core::key::partition_hash;
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::TableDescription;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::sim_disk::SimRandom;
 use forebay_storage::store::{GroupOrdinal, Store};
 
@@ -389,13 +388,8 @@ impl World {
         if let Some((number, group)) = leader {
             let node = &mut self.nodes[number];
             let local = node.shell.clock.local(now);
-            let is_old = node.topology.as_ref().is_some_and(|t| t.version < ClusterVersion::SPLITS);
             let shard = node.shard.as_mut().expect("it leads");
             let answer = shard.split(group, cut.clone(), local);
-            if is_old && answer.is_ok() {
-                let message = format!("node {number} divides a partition in an old cluster");
-                return self.fail(FailureKind::Agreement, message);
-            }
             self.turn_soon(number);
             let words = answer.as_ref().map_or_else(ToString::to_string, |_| "yes".to_owned());
             let order = &mut self.divisions.orders[at];

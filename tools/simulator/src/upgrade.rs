@@ -1,12 +1,9 @@
-//! A cluster that starts at version 1, and an operator who finishes its upgrade.
+//! A cluster that starts at the oldest supported version, and an operator who finishes its upgrade.
 //!
-//! One in four multi-node runs starts with cluster version 1. From a random time on, the operator requests the
-//! newest version once a second until it succeeds; the system group's leader refuses while a node has not shown
-//! that it supports it. In half of these runs, a node is killed while the new list is being distributed. At the
-//! end, every node must have the newest version, and no data may be lost.
-//!
-//! With [`Options::backlogs`] or [`Options::page_moves`], the cluster starts with a version that has indexes, and the indexers stand still from
-//! shortly before the upgrade until all nodes know of it.
+//! If the binary supports several versions, one in four multi-node runs starts at the oldest. From a random time on,
+//! the operator requests the newest version once a second until it succeeds; the system group's leader refuses while a
+//! node has not shown that it supports it. In half of these runs, a node is killed while the new list is being
+//! distributed. At the end, every node must have the newest version, and no data may be lost.
 
 use forebay_core::version::ClusterVersion;
 use forebay_storage::sim_disk::SimRandom;
@@ -21,7 +18,6 @@ const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 /// From the order to the end of some process.
 const ENDS_NANOS: (u64, u64) = (0, 30 * MILLI);
-const STALL_NANOS: u64 = 3 * SECOND;
 
 /// What the operator is about to do.
 #[derive(Debug)]
@@ -31,8 +27,6 @@ pub(super) struct Upgrade {
     from: u64,
     /// A process ends meanwhile.
     ends_one: bool,
-    /// The cluster's first.
-    pub(super) version: ClusterVersion,
 }
 
 impl Upgrade {
@@ -40,7 +34,8 @@ impl Upgrade {
     pub(super) fn draw(options: &Options) -> Option<Upgrade> {
         let mut random = SimRandom::new(mixed(options.seed, 300));
         let is_calm = options.gray || options.disks || options.full_disks || options.restarts;
-        let begins_old = random.chance(1, 4)
+        let begins_old = ClusterVersion::OLDEST < ClusterVersion::NEWEST
+            && random.chance(1, 4)
             && options.nodes > 1
             && !is_calm
             && !options.outage
@@ -51,36 +46,10 @@ impl Upgrade {
             && !options.far_zones
             && !options.idle
             && !options.clocks;
-        // Transactions and global tables need a recent version.
-        let latest =
-            if options.transactions || options.regions { options.nanos / 3 } else { options.nanos };
-        let from = between(&mut random, 3 * SECOND, latest);
+        let from = between(&mut random, 3 * SECOND, options.nanos);
         let ends_one = random.chance(1, 2);
-        if (options.backlogs || options.page_moves) && options.nodes > 1 {
-            let versions = [
-                ClusterVersion::GLOBAL_TABLES,
-                ClusterVersion::COMPLETENESS,
-                ClusterVersion::PAGES_V2,
-            ];
-            let version = versions[random.below(if options.backlogs { 2 } else { 3 })];
-            return Some(Upgrade { random, from: options.nanos / 2, ends_one, version });
-        }
-        if options.retries {
-            let (from, version) = (from / 2, ClusterVersion(ClusterVersion::WRITE_IDS.0 - 1));
-            return begins_old.then_some(Upgrade { random, from, ends_one, version });
-        }
-        begins_old.then_some(Upgrade { random, from, ends_one, version: ClusterVersion::FIRST })
+        begins_old.then_some(Upgrade { random, from, ends_one })
     }
-
-    /// Whether the indexers stand still now.
-    pub(super) fn stalls_indexers(&self, now: u64) -> bool {
-        !self.version.is_first() && now + STALL_NANOS >= self.from
-    }
-}
-
-/// Whether the run begins with transactions and global tables, but without claims of tokens and shared settings.
-pub(super) fn starts_at_version_12(options: &Options) -> bool {
-    Upgrade::draw(options).is_some_and(|it| it.version == ClusterVersion::GLOBAL_TABLES)
 }
 
 /// A node that does not know yet that the newest version is in force.
@@ -96,12 +65,7 @@ pub(super) fn who_is_old(nodes: &[Node]) -> Option<String> {
 impl World {
     /// Once a second.
     pub(super) fn finish_upgrade(&mut self) {
-        let Some(upgrade) = &self.upgrade else { return };
-        // Version 1 cannot list a node's new address, so that fault lasts until the operator does what its error says.
-        let is_needed = upgrade.version.is_first()
-            && self.now >= self.healed_at
-            && self.who_is_unlisted().is_some();
-        if self.now < upgrade.from && !is_needed {
+        if self.upgrade.as_ref().is_none_or(|it| self.now < it.from) {
             return;
         }
         if who_is_old(&self.nodes).is_none() {

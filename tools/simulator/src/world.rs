@@ -157,10 +157,8 @@ impl World {
             variant.segment_bytes = rebuilds::SEGMENT_BYTES;
         }
         let upgrade = Upgrade::draw(options);
-        let version = match &upgrade {
-            Some(upgrade) => upgrade.version,
-            None => ClusterVersion::NEWEST,
-        };
+        let version =
+            if upgrade.is_some() { ClusterVersion::OLDEST } else { ClusterVersion::NEWEST };
         let far_zones = options.far_zones.then(|| FarZones::draw(options));
         let topology = super::node::topology(options, variant, version);
         let topology =

@@ -59,11 +59,11 @@ fn every_bug_is_switched_on_by_a_test() {
         "storage/src/lib.rs",
         "storage/archive/src/lib.rs",
         "net/services/src/lib.rs",
-        "net/src/lib.rs",
+        "net/node/src/lib.rs",
         "net/control/src/lib.rs",
         "net/ring/src/lib.rs",
         "net/router/src/lib.rs",
-        "net/tests/shard/main.rs",
+        "net/node/tests/shard/main.rs",
         "tools/simulator/tests/simulate.rs",
     ] {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(program);

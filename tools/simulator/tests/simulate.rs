@@ -172,13 +172,6 @@ fn a_shard_that_has_lost_its_wal_founds_the_groups_of_later_tables() {
 }
 
 #[test]
-fn routers_find_a_node_that_changed_its_address_before_the_upgrade_was_finished() {
-    let keep = Some((29..=34).collect());
-    let options = Options { routers: true, keep, ..Options::new(444_879_146_000_033, 3) };
-    assert_eq!(run(&options).failure, None);
-}
-
-#[test]
 fn ids_that_a_leader_overwrote_just_before_its_crash_count_as_forgotten() {
     let (keep, nanos) = (Some(vec![18, 21, 23, 24, 27, 29, 30, 31]), 20_000_000_000);
     let options = Options { keep, nanos, ..Options::new(88_004_032, 3) };

@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 
 use forebay_archive::{Archive, ClusterId};
 use forebay_core::calendar::utc;
-use forebay_core::version::ClusterVersion;
-use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::audit::{Log, Record};
 use forebay_net::client::availability::unix_seconds;
 use forebay_server::admin_client::audit;
-use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::archive::{access, block_on};
 use forebay_server::availability::printable;
 use forebay_server::console;
@@ -104,15 +101,7 @@ async fn read_cluster(
     connection: &Connection,
     add: &mut impl FnMut(Option<ClusterId>, Record),
 ) -> Result<(), Failure> {
-    let (cluster, required) = (connection.connect_as_operator().await?, ClusterVersion::AUDIT);
-    if let AdminAnswer::Node(node) = ask_leader(&cluster, &AdminCommand::Describe).await?
-        && node.topology.map_or(node.knows, |it| it.version) < required
-    {
-        let message = format!(
-            "the audit log requires cluster version {required}; upgrade the nodes, and run `forebay admin finish-upgrade`"
-        );
-        return Err(Failure::new(Exit::Usage, message));
-    }
+    let cluster = connection.connect_as_operator().await?;
     for log in Log::ALL {
         audit::read(&cluster, log, 0, usize::MAX).await?.into_iter().for_each(|it| add(None, it));
     }

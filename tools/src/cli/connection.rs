@@ -22,8 +22,7 @@ static CERTIFICATES_VARIABLE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Connection {
     /// Any nodes of the cluster [default: $FOREBAY_NODE, or 127.0.0.1:4700]
-    // Some `admin` commands were released with `--cluster`.
-    #[arg(long, alias = "cluster", value_name = "HOST:PORT,…", global = true)]
+    #[arg(long, value_name = "HOST:PORT,…", global = true)]
     node: Option<String>,
     /// For TLS: the directory with the certificates from `forebay certs` [default: $FOREBAY_CERTIFICATES]
     #[arg(long, value_name = "DIR", global = true)]
@@ -155,13 +154,9 @@ mod tests {
             let (node, table) = line.connection.node_and_table(&line.table).ok()?;
             Some(format!("{node} {table}"))
         };
-        for words in [
-            "x shop --node a:1",
-            "x --cluster a:1 shop",
-            "x a:1 shop --json",
-            "x a:1 --json shop",
-            "x --json a:1 shop",
-        ] {
+        for words in
+            ["x shop --node a:1", "x a:1 shop --json", "x a:1 --json shop", "x --json a:1 shop"]
+        {
             assert_eq!(parse(words).as_deref(), Some("a:1 shop"), "{words}");
         }
         assert_eq!(["x", "x a:1", "x a:1 shop --node b:1"].map(parse), [None, None, None]);

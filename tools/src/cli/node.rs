@@ -32,6 +32,10 @@ pub(crate) struct Args {
     /// all other nodes have confirmed that it is this node's newest state, announce a new address, and keep its folder in the archive
     #[arg(long)]
     accept_copy: bool,
+    /// Upgrade a node whose cluster has not finished the upgrade to release 0.5.0. Stop all nodes first, and start
+    /// each once with this flag. There is no rollback afterwards
+    #[arg(long)]
+    offline_upgrade: bool,
     /// Print a configuration with every key, and exit
     #[arg(long, value_name = "ROLE", value_enum, num_args = 0..=1, default_missing_value = "node")]
     print_sample_config: Option<RoleName>,
@@ -58,7 +62,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if let (Some(path), None) = (&args.config, args.print_sample_config) {
         // A node's archive and exports hold items, and a library creates their files.
         umask(umask(Mode::RWXO) | Mode::RWXO);
-        return node::run(path, args.log_format, args.accept_copy);
+        let Args { accept_copy, offline_upgrade, .. } = *args;
+        return node::run(path, args.log_format, node::Consent { accept_copy, offline_upgrade });
     }
     console::print(&sample(args.print_sample_config.unwrap_or(RoleName::Node)));
     Ok(())

@@ -148,11 +148,11 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
     #[arg(conflicts_with_all = ["indexes", "regions", "forks", "clocks", "restores", "heavy"])]
     full_disks: bool,
-    /// Begin at an earlier cluster version, and finish the upgrade while indexes and streams have a backlog
+    /// Stop the indexers for four seconds, so that indexes and streams have a backlog
     #[arg(long, requires = "indexes")]
     #[arg(conflicts_with_all = ["gray", "disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves"])]
     backlogs: bool,
-    /// Move pages all the time, and finish an upgrade halfway, so that trees have pages of both versions
+    /// Move pages all the time
     #[arg(long, conflicts_with_all = ["gray", "heavy", "disks", "full_disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves", "idle"])]
     page_moves: bool,
     /// Archive the tables to an object store with faults, and compare restores with the history;

@@ -34,23 +34,7 @@ pub(super) async fn create<'a>(
     if !tags.is_empty() {
         request["Tags"] = json!(tags);
     }
-    let mut created = to.ask("CreateTable", &request).await;
-    if let Err(error) = &created
-        && super::compat::lacks_vector_indexes(&error.message)
-    {
-        console::note("not copied: the source's VectorIndexes");
-        request["VectorIndexes"] = Value::Null;
-        let schemas =
-            INDEX_LISTS.iter().flat_map(|list| elements(&request[list])).chain([&request]);
-        let keys = Vec::from_iter(
-            schemas.flat_map(|it| elements(&it["KeySchema"])).map(|it| &it["AttributeName"]),
-        );
-        let used = elements(&request["AttributeDefinitions"])
-            .filter(|it| keys.contains(&&it["AttributeName"]));
-        request["AttributeDefinitions"] = used.cloned().collect();
-        created = to.ask("CreateTable", &request).await;
-    }
-    match created {
+    match to.ask("CreateTable", &request).await {
         // The request may have been repeated after a lost response.
         Err(error) if error.kind == "ResourceInUse" => {}
         created => drop(created?),

@@ -18,7 +18,6 @@
 //! | `rounds` | the loop above, and what it tells the user |
 
 mod apply;
-mod compat;
 mod definition;
 mod differences;
 mod rounds;

@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use forebay_core::size::ByteSize;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{Pairing, RegionCommand};
 use forebay_net::node::config::HTTP_PORT;
 use forebay_server::admin_client::{Cluster, resolve};
@@ -130,11 +129,7 @@ fn pair(ready: &[(u16, String)], deletes_removed: bool) -> Result<(), Failure> {
         list.expect("a ready line lists the nodes").split(',').map(str::to_owned).collect()
     };
     for (at, line) in ready {
-        let cluster = Cluster::requiring(
-            resolve(&nodes(line)[0])?,
-            "regions",
-            ClusterVersion::GLOBAL_TABLES,
-        )?;
+        let cluster = Cluster::of(resolve(&nodes(line)[0])?)?;
         cluster.change_pairings(RegionCommand::Name(name(*at)))?;
         if deletes_removed {
             cluster.change_pairings(RegionCommand::DeleteRemoved(true))?;

@@ -72,6 +72,15 @@ fn tarballs(case: &str) -> Vec<PathBuf> {
     found
 }
 
+/// Returns the items that the unpacked directories must have.
+fn unpack(tarball: &Path, dir: &Path) -> Expected {
+    let mut tar = Command::new("tar");
+    tar.args(["-xf", text(tarball)]).arg("-C").arg(dir);
+    assert!(tar.status().expect("tar is there").success(), "{}", tarball.display());
+    let items = std::fs::read_to_string(tarball.with_extension("").with_extension("items"));
+    Expected::parse(&items.expect("what must be there"))
+}
+
 fn format_of(tarball: &Path) -> ClusterVersion {
     let number = tarball.parent().and_then(|it| text(it).rsplit_once('-')?.1.parse().ok());
     ClusterVersion(number.expect("a directory format-N"))
@@ -165,11 +174,7 @@ async fn opens_whole(case: Case) {
     for tarball in tarballs(case.name) {
         println!("{}", tarball.display());
         let Some(dir) = scratch() else { return };
-        let mut tar = Command::new("tar");
-        tar.args(["-xf", text(&tarball)]).arg("-C").arg(dir.path());
-        assert!(tar.status().expect("tar is there").success(), "{}", tarball.display());
-        let items = std::fs::read_to_string(tarball.with_extension("").with_extension("items"));
-        let mut expected = Expected::parse(&items.expect("what must be there"));
+        let mut expected = unpack(&tarball, dir.path());
         // Format 1 has no splits, moves or limits, and allowed one more level of nesting.
         let is_first = tarball.starts_with(stored().join("format-1"));
         let placement = (!is_first).then(|| {
@@ -178,22 +183,22 @@ async fn opens_whole(case: Case) {
         });
 
         let format = format_of(&tarball);
-        let has_features = format >= ClusterVersion::INDEXES;
-        let has_change_log = format >= ClusterVersion::CHANGE_LOG;
-        let dropped = (format >= ClusterVersion::VECTORS).then(|| trees::check(dir.path(), format));
+        let has_features = format >= ClusterVersion(10);
+        let has_change_log = format >= ClusterVersion(14);
+        let dropped = (format >= ClusterVersion(15)).then(|| trees::check(dir.path(), format));
         let has_archive = dir.path().join("archive").exists();
         if has_archive {
             archive::verify(dir.path());
         }
         // The other closed cases wrote one more segment as they stopped.
-        let is_idle = case.killed || (case.nodes == 1 && format == ClusterVersion::CHANGE_LOG);
+        let is_idle = case.killed || (case.nodes == 1 && format == ClusterVersion(14));
         if has_change_log && is_idle {
             assert!(archive::relies_on_heartbeat(dir.path()));
         }
 
         let node = case.start(support::process::command(), dir.path());
         let client = connect(&node).await;
-        if format >= ClusterVersion::TRANSACTIONS {
+        if format >= ClusterVersion(11) {
             transactions::wait_for_recovery(&client).await;
         }
         expected.check(&client).await;
@@ -224,7 +229,7 @@ async fn opens_whole(case: Case) {
         if has_features {
             features::check(&node, &client).await;
         }
-        if format >= ClusterVersion::AUDIT {
+        if format >= ClusterVersion(13) {
             security::check(dir.path(), &node);
             if case.nodes > 1 {
                 games::check(&node);
@@ -237,7 +242,7 @@ async fn opens_whole(case: Case) {
             trees::wait_until_freed(dir.path(), &dropped);
         }
         // A cluster's restores are slow, and the lone nodes' archives have the same formats.
-        if has_archive && or_soak(case.nodes == 1 || format >= ClusterVersion::VECTORS, true) {
+        if has_archive && or_soak(case.nodes == 1 || format >= ClusterVersion(15), true) {
             archive::check_restores(dir.path(), &node, &client).await;
         }
         drop(client);

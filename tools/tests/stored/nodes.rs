@@ -11,13 +11,15 @@ use std::path::Path;
 
 use forebay_core::item::Item;
 use forebay_core::table::{KeySchema, KeyType};
+use forebay_core::version::ClusterVersion;
 use forebay_net::client::Table;
 
 use super::expected::{Expected, digest, key_of};
-use super::stored;
 use super::write::pack;
+use super::{format_of, stored, tarballs, unpack};
+use crate::directory_check::alone;
 use crate::support::nodes::{Layout, Nodes, members_of, wait_for, wait_for_checkpoint};
-use crate::support::process::code;
+use crate::support::process::{code, refused};
 use crate::support::released;
 use crate::support::servers::Servers;
 use crate::support::writers::{create, delete, put_patiently, repeat};
@@ -53,6 +55,60 @@ async fn write_items(table: &Table, numbers: Range<u64>, expected: &mut Expected
     }
 }
 
+/// Format 1 does not mark a directory as a cluster's. Its node list shows that, and so do its replicas.
+fn check_that_it_cannot_run_alone(dir: &Path, data: &Path) {
+    let command = ["node", "--config", &alone(dir, data)];
+    refused(&command, 2, &["belongs to cluster"]);
+    let (list, aside) = (data.join("cluster.json"), dir.join("cluster.json"));
+    std::fs::rename(&list, &aside).unwrap();
+    refused(&command, 2, &["belongs to a cluster", "cannot serve as a standalone node"]);
+    std::fs::rename(&aside, &list).unwrap();
+}
+
+/// Without the operator's consent, a node changes none of its files.
+fn check_that_it_needs_the_flag(nodes: &mut Nodes) {
+    let data = nodes.data_dir(0);
+    let files = ["node.toml", "cluster.json", "shard-0/log"];
+    let read = || files.map(|file| std::fs::read(data.join(file)).unwrap());
+    let before = read();
+    let (status, said) = nodes.try_start_as(0, "a").unwrap_err();
+    assert!(status.code() == Some(2) && said.contains("--offline-upgrade"), "{status}: {said}");
+    assert!(read() == before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
+async fn the_killed_nodes_of_every_release_open_whole() {
+    let Some(_namespace) = Servers::enter() else { return };
+    for tarball in tarballs(CASE) {
+        println!("{}", tarball.display());
+        let dir = tempfile::tempdir_in(std::env::current_dir().unwrap()).unwrap();
+        let mut expected = unpack(&tarball, dir.path());
+        let (mut nodes, format) = (prepare(3, dir.path()), format_of(&tarball));
+        if format == ClusterVersion::FIRST {
+            check_that_it_cannot_run_alone(dir.path(), &nodes.data_dir(0));
+        }
+        if format < ClusterVersion::OLDEST {
+            check_that_it_needs_the_flag(&mut nodes);
+            nodes.arguments.push("--offline-upgrade");
+        }
+        (0..3).for_each(|place| nodes.restart(place));
+        expected.check(&nodes.connect_patiently().await).await;
+        nodes.wait_until_equal();
+        assert_eq!([0, 1, 2].map(|it| nodes.format(it)), [format.max(ClusterVersion::OLDEST); 3]);
+
+        // Later starts need no flag. Without node 0, every quorum includes the node that has lagged.
+        (0..3).for_each(|place| nodes.kill(place));
+        nodes.arguments.clear();
+        [LAGGING, 2].into_iter().for_each(|place| nodes.restart(place));
+        let client = nodes.connect_patiently().await;
+        let table = repeat(|| client.table(TABLE)).await.expect("it is there");
+        write_items(&table, 130..150, &mut expected).await;
+        expected.check(&client).await;
+        nodes.stop();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes the stored directories anew, with the release that FOREBAY_RELEASED names"]
 async fn write_the_directories() {
@@ -63,8 +119,7 @@ async fn write_the_directories() {
     nodes.programs.fill(nodes.operator.clone());
     (0..4).for_each(|place| nodes.restart(place));
     let names: Vec<String> = nodes.natives.iter().map(ToString::to_string).collect();
-    let can_forget = code(&nodes.admin(&["forget", "--help"])) == 0;
-    nodes.init(if can_forget { 4 } else { 3 });
+    nodes.init(4);
     let client = nodes.connect_to(0..1).await;
     let table = create(&client, TABLE, 4).await;
     create(&client, "gone", 2).await;
@@ -73,20 +128,10 @@ async fn write_the_directories() {
     write_items(&table, 0..80, &mut expected).await;
 
     nodes.kill(3);
-    if can_forget {
-        let forget = ["forget", &names[3], "--cluster", &names[0]];
-        wait_for("removed", || code(&nodes.admin(&forget)) == 0);
-    } else {
-        nodes.kill(2);
-        std::fs::remove_dir_all(nodes.data_dir(2)).unwrap();
-        nodes.restart(2);
-        let join = ["join", &names[2], "--cluster", &names[0]];
-        wait_for("joined", || code(&nodes.admin(&join)) == 0);
-    }
-    let removed = if can_forget { 3 } else { 2 };
+    wait_for("removed", || code(&nodes.admin(&["forget", &names[3], "--node", &names[0]])) == 0);
     nodes.wait_until("rebuilt", |leader| {
         let members = members_of(leader);
-        members.len() == 3 && members.iter().all(|(at, keeps)| *at != removed && keeps == "storage")
+        members.len() == 3 && members.iter().all(|(at, keeps)| *at != 3 && keeps == "storage")
     });
     delete(&client, "gone").await;
     write_items(&table, 60..120, &mut expected).await;

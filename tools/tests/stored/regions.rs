@@ -50,7 +50,7 @@ async fn two_regions_open_whole_and_go_on_replicating() {
                 .unwrap()
                 .success()
         );
-        let dropped = (format_of(&tarball) >= ClusterVersion::VECTORS)
+        let dropped = (format_of(&tarball) >= ClusterVersion(15))
             .then(|| trees::check(dir.path(), format_of(&tarball)));
         let (dev, mut expected) =
             (DevRegions::start(command(), &dir.path().join("data")), expected());
@@ -67,7 +67,7 @@ async fn two_regions_open_whole_and_go_on_replicating() {
             notes::check(&dev.connect(0).await, Some(dev.address(0, "dynamodb"))).await;
             trees::wait_until_freed(dir.path(), &dropped);
         }
-        if format_of(&tarball) >= ClusterVersion::PAGES_V4 {
+        if format_of(&tarball) >= ClusterVersion(17) {
             let table = dev.connect(0).await.table(sparse::TABLE).await.unwrap();
             let items = all_items(table.scan()).await;
             assert!(

@@ -144,7 +144,7 @@ pub(super) async fn create_dropped(client: &Client) {
 /// Asserts that a stopped node has left every form of its format, and returns the dropped trees.
 pub(super) fn check(dir: &Path, format: ClusterVersion) -> Vec<PageRef> {
     let mut expected = BTreeSet::from([Form::Patch, Form::ReducedImage]);
-    if format >= ClusterVersion::PAGES_V4 {
+    if format >= ClusterVersion(17) {
         expected.extend([Form::InsertingPatch, Form::DeadEntry]);
     }
     assert_eq!(survey(dir), expected);

@@ -113,9 +113,9 @@ fn rearrange(case: Case, node: &Node) {
     admin(node, "split", "--table mixed");
     admin(node, "split", "--table visits --at grace 3");
     admin(node, "table", "visits --read-units 2000 --write-units 500");
-    admin(node, "keys create app --read * --write v* --cluster", "");
-    admin(node, "rights restrict client.shop --read v* --cluster", "");
-    admin(node, "rights revoke client.old --yes --cluster", "");
+    admin(node, "keys create app --read * --write v* --node", "");
+    admin(node, "rights restrict client.shop --read v* --node", "");
+    admin(node, "rights revoke client.old --yes --node", "");
     if case.nodes > 1 {
         let tags = serde_json::json!({"Tags": [{"Key": "owner", "Value": "ada"}]});
         let is_tagged = || call_on_table(node, "TagResource", "blobs", tags.clone()).is_some();

@@ -23,12 +23,10 @@ use forebay_core::testing::or_soak;
 use forebay_core::version::ClusterVersion;
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
 pub use forebay_launcher::cluster::{Speaks, tls_section};
-use forebay_launcher::port_run;
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::frame::Inbox;
 use forebay_net::machine::SendBuf;
-use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::tls::ClientTls;
 
 use super::process::{Node, code, command, forebay, free_addresses, piped, stderr, stdout};
@@ -64,14 +62,6 @@ pub type Program = Option<PathBuf>;
 
 fn run(program: &Program) -> Command {
     program.as_ref().map_or_else(command, Command::new)
-}
-
-/// Whether the binary's configuration has this key. A release without it lacks the feature too.
-fn knows_key(program: &Program, key: &str) -> bool {
-    program.is_none() || {
-        let sample = run(program).args(["node", "--print-sample-config"]).output().unwrap();
-        stdout(&sample).contains(&format!("# {key} = "))
-    }
 }
 
 impl Layout {
@@ -302,7 +292,7 @@ impl Nodes {
             (self.layout.balances, "balance", "false"),
         ];
         for (is_on, key, off) in lines {
-            if !is_on && knows_key(&self.programs[place], key) {
+            if !is_on {
                 more.push_str(&format!("{key} = {off}\n"));
             }
         }
@@ -388,43 +378,6 @@ impl Nodes {
     /// `forebay admin` with these words, and certificates where they are needed.
     pub fn admin(&self, words: &[&str]) -> std::process::Output {
         run(&self.operator).args(self.admin_words(words)).stdin(Stdio::null()).output().unwrap()
-    }
-
-    /// Makes a cluster of the first so many in which version 1 is in force, as `admin init` of commit
-    /// 3cbff81 does.
-    pub fn init_with_version_1(&self, count: usize) {
-        let described = |at: &SocketAddr| match ask(*at, &AdminCommand::Describe) {
-            AdminAnswer::Node(node) => node,
-            other => panic!("{other:?}"),
-        };
-        let node = |(place, at): (usize, &SocketAddr)| TopologyNode {
-            node_id: described(at).node_id,
-            az: place as u16,
-            certified: None,
-            native: port_run(*at, self.shape.shards[place]).collect(),
-            peer: port_run(self.peers[place], self.shape.shards[place]).collect(),
-            struck_out: None,
-            first_az: None,
-            location: Default::default(),
-            resize: Default::default(),
-            moves: 0,
-        };
-        let nodes = self.natives.iter().take(count).enumerate().map(node).collect();
-        let version = ClusterVersion::FIRST;
-        let list = Topology {
-            cluster_id: [0xc1; 16],
-            version,
-            secured: false,
-            leadership: Default::default(),
-            lineage: Default::default(),
-            nodes,
-        };
-        for at in &self.natives[..count] {
-            assert_eq!(ask(*at, &AdminCommand::Init(list.clone())), AdminAnswer::Accepted);
-        }
-        wait_for("led", || {
-            self.natives[..count].iter().all(|at| described(at).system_leader.is_some())
-        });
     }
 
     /// Makes a cluster of the first so many.

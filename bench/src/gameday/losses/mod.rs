@@ -97,7 +97,7 @@ fn play(
     println!("\nlost         {lost}");
     std::thread::sleep(PHASE);
     let (began, began_micros) = (Instant::now(), now_micros());
-    let json = site.forebay(&format!("admin recover --cluster NODE --yes --json --lost {lost}"))?;
+    let json = site.forebay(&format!("admin recover --node NODE --yes --json --lost {lost}"))?;
     let seconds = began.elapsed().as_secs_f64();
     let report = Report::parse(&json, lost_micros..began_micros, now_micros())?;
     until("waiting for writes in all ranges", || report.resumed_micros(&writers.ledger()))?;

@@ -78,14 +78,11 @@ impl World {
 
     fn pair(&mut self) -> Result<(), BenchError> {
         for (at, site) in self.sites.iter().enumerate() {
-            site.forebay(&format!("admin regions name {} --cluster NODE", NAMES[at]))?;
+            site.forebay(&format!("admin regions name {} --node NODE", NAMES[at]))?;
             for (to, other) in self.sites.iter().enumerate().filter(|(to, _)| *to != at) {
                 site.route(other, &mut self.relay, [at, to])?;
-                let add = format!(
-                    "admin regions add {} {} --cluster NODE",
-                    NAMES[to],
-                    other.natives()[0]
-                );
+                let add =
+                    format!("admin regions add {} {} --node NODE", NAMES[to], other.natives()[0]);
                 until("pairing the regions", || site.forebay(&add).map_err(|it| it.to_string()))?;
             }
         }

@@ -64,7 +64,7 @@ impl Application {
         let haproxy =
             site.spawn(&["haproxy", "-db", "-f", "haproxy.cfg"], ("haproxy.cfg", &config))?;
         let key = site.forebay(
-            "admin keys create application --read * --write * --admin * --json --cluster NODE",
+            "admin keys create application --read * --write * --admin * --json --node NODE",
         )?;
         let key: serde_json::Value = serde_json::from_str(&key).unwrap_or_default();
         let [id, secret] =

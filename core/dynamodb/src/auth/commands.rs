@@ -1,4 +1,4 @@
-//! The admin protocol's commands about the access list. All are idempotent, and changes need cluster version 17.
+//! The admin protocol's commands about the access list. All are idempotent.
 
 use serde::{Deserialize, Serialize};
 

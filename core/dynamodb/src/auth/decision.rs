@@ -30,7 +30,7 @@ pub(crate) struct Principal {
     pub(crate) user_id: String,
     /// What a write and its retries have in common, even across a refresh of their credentials.
     pub(crate) retry_scope: String,
-    /// Whether a transaction's token binds only this `retry_scope` (**Rule (tokens)**). That needs cluster version 17.
+    /// Whether a transaction's token binds only this `retry_scope` (**Rule (tokens)**).
     pub(crate) has_own_tokens: bool,
     pub(crate) retry_ids: RetryIds,
     pub(crate) rights: Rights,

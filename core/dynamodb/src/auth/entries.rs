@@ -1,5 +1,4 @@
-//! The entries of the [access list](super::AccessList). The system group and the archive store this JSON, from cluster
-//! version 17 on.
+//! The entries of the [access list](super::AccessList). The system group and the archive store this JSON.
 
 use std::collections::BTreeMap;
 

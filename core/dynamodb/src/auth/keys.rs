@@ -1,4 +1,4 @@
-//! Access keys and their rights. The system group stores them in this JSON form, from cluster version 8 on.
+//! Access keys and their rights. The system group stores them in this JSON form.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ pub struct KeyInfo {
     pub created_unix_seconds: u64,
     /// What it may do.
     pub rights: Rights,
-    /// Since cluster version 17.
+    /// Whether routers recognise the retries of its writes.
     #[serde(default, skip_serializing_if = "RetryIds::is_auto")]
     pub retry_ids: RetryIds,
 }

@@ -19,9 +19,12 @@ mod vectors;
 
 use std::sync::Arc;
 
+use forebay_core::admission::{Cause, Operation};
 use forebay_core::derived::{self, kind_of};
 use forebay_core::ids::TableId;
-use forebay_core::message::{Envelope, ErrorCode, ErrorReply, Message, compat};
+use forebay_core::message::{
+    Envelope, ErrorCause, ErrorCode, ErrorDetail, ErrorReply, ExceededLimit, Message,
+};
 use forebay_core::table::{Derived, KeySchema, KeyType, TableRecord, TableStatus};
 use rkyv::api::high::HighSerializer;
 use rkyv::rancor::Failure;
@@ -61,9 +64,20 @@ where
     M: Message + for<'a> rkyv::Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
 {
     let NativeRequest { kind, version, payload, .. } = NativeRequest::new(message);
-    // The scripts word their errors as released nodes do.
-    let (.., envelope) = compat::read(kind as u16, version, 0, &payload).unwrap();
-    NativeReply { kind: kind as u16, version, envelope: (&envelope).into(), payload }
+    NativeReply { kind: kind as u16, version, envelope: (&Envelope::EMPTY).into(), payload }
+}
+
+fn with_detail(reply: NativeReply, detail: ErrorDetail<&str>) -> NativeReply {
+    NativeReply { envelope: (&Envelope::of_error(detail)).into(), ..reply }
+}
+
+/// The detail of a write that exceeds its table's capacity.
+fn write_throttle() -> ErrorDetail<&'static str> {
+    ErrorDetail::throttled(ExceededLimit::new(Cause::Provisioned, Operation::Write))
+}
+
+fn overloaded(detail: ErrorDetail<&str>) -> NativeReply {
+    with_detail(error(ErrorCode::Overloaded, "try again"), detail)
 }
 
 fn with_bytes_read(page: NativeReply, bytes: u64) -> NativeReply {

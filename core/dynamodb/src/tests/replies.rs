@@ -13,8 +13,6 @@ use forebay_core::table::TableSettings;
 use super::*;
 use crate::native::access;
 
-const THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: 5 units a second";
-
 fn put() -> Value {
     json!({ "TableName": "things", "Item": key(1) })
 }
@@ -45,18 +43,17 @@ fn an_unknown_outcome_is_500_and_no_write_is_sent_twice() {
         let (status, ..) = Script::new("PutItem", &put()).reply(0, error(*code, "why")).error();
         assert!(code.had_no_effect() || status == 500, "{code:?}");
     }
-    let overloaded =
+    let full =
         Script::new("PutItem", &put()).reply(0, error(ErrorCode::Overloaded, "full")).error();
-    assert_eq!(overloaded, (503, "ServiceUnavailable".to_owned(), "Full".to_owned()));
+    assert_eq!(full, (503, "ServiceUnavailable".to_owned(), "Full".to_owned()));
     let (status, body) =
-        Script::new("PutItem", &put()).reply(0, error(ErrorCode::Overloaded, THROTTLE)).response();
+        Script::new("PutItem", &put()).reply(0, overloaded(write_throttle())).response();
     assert_eq!(
         (status, &body["ThrottlingReasons"][0]["reason"]),
         (400, &json!("TableWriteProvisionedThroughputExceeded"))
     );
-    let lag = "TableWriteProvisionedThroughputExceeded: the global index by-city lags";
-    let (_, body) =
-        Script::new("PutItem", &put()).reply(0, error(ErrorCode::Overloaded, lag)).response();
+    let lag = ErrorDetail { index: Some("by-city"), ..write_throttle() };
+    let (_, body) = Script::new("PutItem", &put()).reply(0, overloaded(lag)).response();
     let reason = &body["ThrottlingReasons"][0];
     assert_eq!(reason["reason"], "IndexWriteProvisionedThroughputExceeded");
     assert!(reason["resource"].as_str().unwrap().ends_with("/index/by-city"), "{reason}");
@@ -68,7 +65,8 @@ fn an_unknown_outcome_is_500_and_no_write_is_sent_twice() {
 fn an_overloaded_shard_is_a_throttle_that_names_its_cause_and_its_retry_delay() {
     let (code, message) = (ErrorCode::Overloaded as u16, OVERLOAD_THROTTLE);
     let mut script = Script::new("PutItem", &put());
-    script.reply(0, reply(&ErrorReply { code, retry_after_micros: 124_500, message, item: None }));
+    let error = reply(&ErrorReply { code, retry_after_micros: 124_500, message, item: None });
+    script.reply(0, with_detail(error, ErrorDetail::SHED));
     let (status, name, message) = script.error();
     assert_eq!((status, &*name), (400, "ThrottlingException"));
     assert!(message.contains("overloaded") && !message.contains("provision"), "{message}");
@@ -151,7 +149,7 @@ fn only_writes_without_effect_are_unprocessed() {
         script
     };
     let (throttled, lost) =
-        (|| error(ErrorCode::Overloaded, THROTTLE), || error(ErrorCode::LeadershipLost, ""));
+        (|| overloaded(write_throttle()), || error(ErrorCode::LeadershipLost, ""));
     for rejection in
         [throttled(), error(ErrorCode::NotLeader, ""), error(ErrorCode::UnknownTable, "")]
     {
@@ -172,9 +170,7 @@ fn unprocessed_keys_repeat_their_tables_parameters() {
         "BatchGetItem",
         &json!({ "RequestItems": { "things": read(json!([key(1), key(2)])) } }),
     );
-    script
-        .reply(0, reply(&GetReply { item: None }))
-        .reply(1, error(ErrorCode::Overloaded, THROTTLE));
+    script.reply(0, reply(&GetReply { item: None })).reply(1, overloaded(write_throttle()));
     let expected = json!({ "Responses": { "things": [] }, "UnprocessedKeys": { "things": read(json!([key(2)])) } });
     assert_eq!(script.response(), (200, expected));
 }
@@ -275,7 +271,7 @@ fn a_throttle_at_a_border_ends_the_page_after_its_last_item() {
     ] {
         let mut script = Script::new(operation, &body);
         script.reply(0, page.clone()).reply(0, totals(0, 0, None, Some(99)));
-        let (status, body) = script.reply(0, error(ErrorCode::Overloaded, THROTTLE)).response();
+        let (status, body) = script.reply(0, overloaded(write_throttle())).response();
         assert_eq!((status, &body["LastEvaluatedKey"]), (200, &key(7)));
     }
 }

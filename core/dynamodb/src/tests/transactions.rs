@@ -4,9 +4,9 @@ use forebay_core::item::Item;
 use forebay_core::message::transact::{
     self, Address, Commitment, Cost, Reason, Step as Native, TransactReply, TransactRequest,
 };
-use forebay_core::message::{Kind, Report, WriteReply};
+use forebay_core::message::{Kind, WriteReply};
 use forebay_core::time::Nanos;
-use forebay_core::transaction::{CONFLICT, HOME_TABLE};
+use forebay_core::transaction::HOME_TABLE;
 
 use super::*;
 use crate::Placement;
@@ -185,26 +185,22 @@ fn a_cancellation_has_a_reason_for_each_position() {
 
 #[test]
 fn each_ending_has_its_exception() {
-    let rejected =
-        |words: &str| TransactReply::Rejected(transact::Failure::new(ErrorCode::Overloaded, words));
+    let failure = transact::Failure::new(ErrorCode::Overloaded, "wait");
+    let rejected = |detail| with_detail(reply(&TransactReply::Rejected(failure.clone())), detail);
     for (answer, status, name) in [
-        (TransactReply::Mismatch, 400, "IdempotentParameterMismatchException"),
+        (reply(&TransactReply::Mismatch), 400, "IdempotentParameterMismatchException"),
         (
-            TransactReply::Cancelled(vec![(0, Reason::OwnToken)]),
+            reply(&TransactReply::Cancelled(vec![(0, Reason::OwnToken)])),
             400,
             "TransactionInProgressException",
         ),
-        (
-            rejected("TableWriteProvisionedThroughputExceeded: wait"),
-            400,
-            "ProvisionedThroughputExceededException",
-        ),
-        (rejected(CONFLICT), 503, "ServiceUnavailable"),
+        (rejected(write_throttle()), 400, "ProvisionedThroughputExceededException"),
+        (rejected(ErrorCause::Conflict.into()), 503, "ServiceUnavailable"),
     ] {
         let mut script = Script::located(WRITE, &items(&[put(1)]), &[3]);
-        script.reply(0, reply(&answer));
-        if answer == TransactReply::Mismatch {
-            script.locate(&[3]).reply(0, reply(&answer));
+        script.reply(0, answer.clone());
+        if name == "IdempotentParameterMismatchException" {
+            script.locate(&[3]).reply(0, answer);
         }
         assert_eq!((script.error().0, &*script.error().1), (status, name));
     }
@@ -362,7 +358,7 @@ fn a_check_needs_the_right_to_read_and_a_write_the_right_to_write() {
 
 #[test]
 fn a_plain_write_to_a_locked_item_is_a_conflict_and_stays_unprocessed_in_a_batch() {
-    let locked = || error(ErrorCode::Overloaded, CONFLICT);
+    let locked = || overloaded(ErrorCause::Conflict.into());
     let (status, name, _) = Script::new("PutItem", &put(1)["Put"]).reply(0, locked()).error();
     assert_eq!((status, &*name), (400, "TransactionConflictException"));
     let puts = [1, 2].map(|sort| json!({ "PutRequest": { "Item": key(sort) } }));
@@ -374,23 +370,6 @@ fn a_plain_write_to_a_locked_item_is_a_conflict_and_stays_unprocessed_in_a_batch
         let (_, body) = batch.reply(0, locked()).reply(1, second).response();
         assert_eq!(body, json!({ "UnprocessedItems": { "things": left } }));
     }
-}
-
-#[test]
-fn a_step_is_sent_again_without_index_units_if_its_leader_lacks_them() {
-    let body = items(&[put(1)]).to_string();
-    let mut call =
-        Call::new(Request::unsigned(WRITE, body.as_bytes()), Options::default()).unwrap();
-    call.begin();
-    let step = call.complete(0, Completion::Indexed(Arc::new(table(1)), Arc::new([])));
-    let mut script = Script { call: Some(call), step, tables: [None, None], derived: None };
-    let first = script.locate(&[3]).sent().clone();
-    let second = script.reply(0, error(ErrorCode::UnsupportedVersion, "")).sent();
-    assert_eq!(
-        (first.report, second.report, &first.payload[..]),
-        (Report::Indexes, Report::Nothing, &second.payload[..])
-    );
-    assert_eq!(script.commit(false, vec![cost(0, 4)]).response().0, 200);
 }
 
 #[test]

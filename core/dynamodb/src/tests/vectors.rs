@@ -41,7 +41,7 @@ fn page(ranks: &[f64], next_hash: Option<u64>) -> NativeReply {
 }
 
 fn throttle() -> NativeReply {
-    error(ErrorCode::Overloaded, "TableReadKeyRangeThroughputExceeded: 5 units a second")
+    overloaded(ErrorDetail::throttled(ExceededLimit::new(Cause::KeyRange, Operation::Read)))
 }
 
 #[test]

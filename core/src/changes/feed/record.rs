@@ -121,8 +121,8 @@ pub struct RunUpdate {
     pub range: KeyRange,
     /// How many feed rows it deletes, or [`TRIM_ROWS_MAX`] for more. The last one is at [`RunState::trimmed`].
     pub trimmed_rows: u16,
-    /// Identifies the last `admin recover` of these keys by its first timestamp; 0 if there was none. From that time on,
-    /// the run supersedes all runs with a lower value (**Rule (one history)**). Since cluster version 16.
+    /// Identifies the last `admin recover` of these keys by its first timestamp; 0 if there was none. From that time
+    /// on, the run supersedes all runs with a lower value (**Rule (one history)**).
     pub recovered_micros: u64,
 }
 

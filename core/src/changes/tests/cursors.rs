@@ -4,7 +4,6 @@ use super::*;
 use crate::changes::feed::{Feed, RecordStamp};
 use crate::changes::rows;
 use crate::ids::Slot;
-use crate::message::compat::detail_of;
 use crate::table::{Index, Projected};
 use crate::trim::Trim;
 
@@ -77,10 +76,8 @@ fn a_slow_index_holds_the_rows_and_the_writes_but_no_other_consumer() {
     assert!(queue.is_settled() && !queue.status(SECOND).has_delivered(SLOW, 1));
     assert_eq!((queue.trimmable().rows(), queue.throttled_by(SECOND)), (0, Some(SLOW)));
     let (message, detail) = SLOW.throttle(queue.config());
-    assert_eq!(
-        (detail.index.as_deref(), detail.borrowed()),
-        (Some("index-11"), detail_of(0, &message))
-    );
+    assert_eq!(detail.index.as_deref(), Some("index-11"));
+    assert!(message.contains("index-11 lags"), "{message}");
     assert_eq!(next_leader(&mut queue).cursor(Consumer::Stream), Some(last));
 
     log(&mut queue, 0, |queue, to| queue.configure(&indexed(2), 1, 0, to));

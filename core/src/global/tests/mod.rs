@@ -7,7 +7,6 @@ use crate::changes::{BaseConfig, Change, Config, Consumer, Limits, Place, Queue,
 use crate::entry::Write;
 use crate::item::Item;
 use crate::table::{FeatureState, KeySchema, KeyType};
-use crate::version::ClusterVersion;
 
 fn encoded(time_micros: u64, origin: u64, content: Content<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -41,10 +40,13 @@ fn values_rank_by_time_and_origin_and_an_expiry_outranks_only_its_item() {
     }
 }
 
+/// Adds a region, and leaves the replicas as format 12 stores them: without safeguards and shared settings.
 fn add(state: &mut FeatureState, table: u64, own: &str, region: &str) -> Greeting {
     let change = ReplicaChange::Add { own: own.to_owned(), region: region.to_owned() };
-    state.change_replicas(table, &change, ClusterVersion::GLOBAL_TABLES, 1_000_000).unwrap();
-    state.replicas.as_ref().unwrap().greeting()
+    state.change_replicas(table, &change, 1_000_000).unwrap();
+    let replicas = state.replicas.as_mut().unwrap();
+    (replicas.safeguards, replicas.sharing) = (None, None);
+    replicas.greeting()
 }
 
 fn greet(from: &Replicas, to: &mut Replicas) {

@@ -121,8 +121,7 @@ fn no_request_of_an_operator_changes_anything_the_second_time() {
                 FeatureState { replicas: Some(replicas.clone()), ..FeatureState::default() };
             for change in both {
                 let [once, twice] = [(); 2].map(|()| {
-                    let _ =
-                        state.change_replicas(1, change, ClusterVersion::COMPLETENESS, 4_000_000);
+                    let _ = state.change_replicas(1, change, 4_000_000);
                     state.clone()
                 });
                 assert_eq!(once, twice, "{both:?} without {removed}");
@@ -206,7 +205,7 @@ fn an_older_replica_keeps_its_definition_until_an_operator_opts_in() {
         edit(&mut b, 1, |it| it.features.indexes.push(index("by-city", KeyType::S)));
         assert_eq!(exchange(&mut a, &mut b), ["TTL", "index by-city"]);
         let (features, opt_in) = (b.features.clone(), ReplicaChange::ShareDefinition);
-        b.feature_state.change_replicas(2, &opt_in, ClusterVersion::COMPLETENESS, 9).unwrap();
+        b.feature_state.change_replicas(2, &opt_in, 9).unwrap();
         assert!(exchange(&mut a, &mut b).is_empty() && a.features == features);
     }
 }

@@ -1,12 +1,11 @@
-//! Tests both encodings of an envelope against their golden bytes.
+//! Tests the encoding of an envelope against its golden bytes.
 
 use rkyv::rancor::Failure;
 
 use super::*;
-use crate::admission::{Cause, OVERLOAD_THROTTLE, Operation};
+use crate::admission::{Cause, Operation};
 use crate::ids::Ballot;
-use crate::message::transact::{self, TransactReply};
-use crate::message::{ErrorCode, ErrorReply, PageContent, compat};
+use crate::message::{ErrorCode, PageContent, transact};
 use crate::retry::{LeaderTerm, WriteAttempt};
 
 const EMPTY: Envelope<'static> = Envelope::EMPTY;
@@ -130,15 +129,10 @@ fn invalid_values_are_rejected() {
         let (fields, values) = encoded(&Envelope { tag: Some(Tag(tag)), ..EMPTY });
         assert_eq!(Envelope::read(fields, &values), None);
     }
-    let padded_with_ones = [&[2, 1, 0, 0, 1][..], &[1; 11]].concat();
-    assert_eq!(compat::read(Kind::Scan as u16, 5, 0, &padded_with_ones), None);
-    assert_eq!(compat::read(Kind::GetReply as u16, 3, 0, &[0; 7]), None);
-    assert_eq!(compat::read(Kind::WriteReply as u16, 7, 0, &[0xff; 12]), None);
-    assert_eq!(compat::read(Kind::Put as u16, 5, 0, b"ar"), Some((5, &b"ar"[..], EMPTY)));
 }
 
 #[test]
-fn a_field_suits_only_the_kinds_that_have_a_released_form_for_it() {
+fn a_field_suits_only_the_kinds_that_use_it() {
     use Kind::*;
     let kinds = |envelope: Envelope<'_>| {
         Vec::from_iter(Kind::ALL.into_iter().filter(|it| envelope.suits(*it)))
@@ -152,99 +146,6 @@ fn a_field_suits_only_the_kinds_that_have_a_released_form_for_it() {
     let metered = Envelope { report: Report::Table, ..EMPTY };
     assert_eq!(kinds(metered), [Put, Get, Delete, Update, Query, Scan, BatchGet, BatchWrite]);
     assert_eq!(kinds(Envelope { budget: FULL.budget, ..metered }), []);
-}
-
-/// Released binaries send and expect these bytes, so they never change. `ar` stands for the archive.
-#[test]
-fn every_released_form_has_its_golden_bytes() {
-    let check = |kind: Kind, layout, envelope: Envelope<'_>, golden: (u16, u64, &[&[u8]])| {
-        let (golden_version, marks, payload) = (golden.0, golden.1, golden.2.concat());
-        let message = if envelope.absent.is_some() { &b""[..] } else { b"ar" };
-        let mut out = AlignedVec::new();
-        let version =
-            compat::write(&mut out, layout, &envelope, |out| out.extend_from_slice(message));
-        assert_eq!(
-            (version, compat::marks_of(&envelope), &out[..]),
-            (golden_version, marks, &payload[..])
-        );
-        assert_eq!(
-            compat::read(kind as u16, version, marks, &payload),
-            Some((layout, message, envelope))
-        );
-    };
-    let (stamp, seven) = (&THE_STAMP.to_bytes()[..], &[7, 0, 0, 0, 0, 0, 0, 0][..]);
-    let budget = &[2, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..];
-    for layout in [1, 2] {
-        check(Kind::Get, layout, EMPTY, (layout, 0, &[b"ar"]));
-        check(
-            Kind::Get,
-            layout,
-            Envelope { report: Report::Table, ..EMPTY },
-            (layout + 2, 0, &[b"ar"]),
-        );
-        check(
-            Kind::Scan,
-            layout,
-            Envelope { budget: FULL.budget, ..EMPTY },
-            (layout + 4, 0, &[budget, b"ar"]),
-        );
-        let metered = Envelope { consumed: FULL.consumed, ..EMPTY };
-        check(Kind::GetReply, layout, metered, (layout + 2, 0, &[b"ar", seven]));
-    }
-    let write = Envelope {
-        is_sheddable: true,
-        report: Report::Indexes,
-        stamp: FULL.stamp,
-        tag: FULL.tag,
-        ..EMPTY
-    };
-    check(Kind::Put, 1, write, (0xc007, 1 << 31, &[stamp, b"ar", b"a b\x03\0"]));
-    check(Kind::Lookup, 1, Envelope { takes_references: true, ..EMPTY }, (1, 1 << 62, &[b"ar"]));
-    check(Kind::PageReply, 1, Envelope { bytes_read: Some(7), ..EMPTY }, (5, 0, &[b"ar", seven]));
-    let indexed = Envelope { consumed: FULL.consumed, index_units: FULL.index_units, ..EMPTY };
-    check(Kind::WriteReply, 1, indexed, (7, 0, &[b"ar", b"[]\x02\0\0\0", seven]));
-    check(
-        Kind::WriteReply,
-        1,
-        Envelope { absent: FULL.absent, ..EMPTY },
-        (0x4000, 0, &[&THE_ABSENT.to_bytes()]),
-    );
-}
-
-#[test]
-fn a_released_error_or_rejection_has_its_cause_in_a_phrase() {
-    let on_demand = ExceededLimit {
-        is_on_demand_max: true,
-        ..ExceededLimit::new(Cause::Provisioned, Operation::Read)
-    };
-    for (message, detail) in [
-        (OVERLOAD_THROTTLE, ErrorDetail::SHED),
-        ("TableWriteProvisionedThroughputExceeded: the global index i lags", THROTTLE),
-        (
-            "TableReadProvisionedThroughputExceeded: 5 by its on-demand maximum; retry",
-            ErrorDetail::throttled(on_demand),
-        ),
-        ("too many writes in flight", ErrorDetail::default()),
-    ] {
-        let error = ErrorReply {
-            code: ErrorCode::Overloaded as u16,
-            retry_after_micros: 0,
-            message,
-            item: None,
-        };
-        let rejection =
-            TransactReply::Rejected(transact::Failure::new(ErrorCode::Overloaded, message));
-        for (kind, payload) in [
-            (Kind::ErrorReply, rkyv::to_bytes::<Failure>(&error).unwrap()),
-            (Kind::TransactReply, rkyv::to_bytes::<Failure>(&rejection).unwrap()),
-        ] {
-            assert_eq!(
-                compat::read(kind as u16, 1, 0, &payload).unwrap().2.error,
-                Some(detail),
-                "{message}"
-            );
-        }
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The message with which a shard reads another node's [clock](crate::clock), from cluster version 13 on.
+//! The message with which a shard reads another node's [clock](crate::clock).
 
 use rkyv::{Archive, Deserialize, Serialize};
 

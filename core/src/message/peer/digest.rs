@@ -7,8 +7,7 @@
 //!      ── Differs{slot, the others' digest} ──►   two others agree, and it does not
 //! ```
 //!
-//! Every message may be lost or duplicated, and the leader repeats its request. Shards send these
-//! messages from cluster version 2 on.
+//! Every message may be lost or duplicated, and the leader repeats its request.
 
 use rkyv::{Archive, Serialize};
 

@@ -6,8 +6,7 @@
 //!      ◄─ Answers{groups, why, of, leaves} ──
 //! ```
 //!
-//! Either message may be lost, and the stopping node repeats its request. Shards send these
-//! messages from cluster version 2 on.
+//! Either message may be lost, and the stopping node repeats its request.
 
 use rkyv::{Archive, Serialize};
 

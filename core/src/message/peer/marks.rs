@@ -30,12 +30,12 @@ impl Marks {
         self.0 |= CHANGING;
     }
 
-    /// A storage replica reports no state: it is being rebuilt. Since cluster version 7.
+    /// A storage replica reports no state: it is being rebuilt.
     pub fn set_incomplete(&mut self) {
         self.0 |= INCOMPLETE;
     }
 
-    /// A split waits for a member that is absent or lacks the data. Since cluster version 17.
+    /// A split waits for a member that is absent or lacks the data.
     pub fn set_split_waits(&mut self) {
         self.0 |= SPLIT_WAITS;
     }

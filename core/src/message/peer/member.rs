@@ -59,16 +59,12 @@
 //! | `marks` | Report, Noted: bits 0 to 6 unreachable and bits 8 to 14 lost members, by index; bit 16 a change is in progress; bit 17 a storage replica is incomplete |
 //! | `body` | Create: a payload; Report: a configuration; Topology: JSON, or nothing; Unborn, Unsettled: the other half |
 //!
-//! From cluster version 17 on, Unborn's body continues with the table's id and the child's first key.
-//! Partition uses only its body, a bare [`PartitionRecord`]. Recorded has the epoch in `ballot`.
-//! DiskFull has the claim in `ballot`, or `u64::MAX`, and the longest extent in `slot`, or 0.
-//! Stalled has the fault in `az`, and the duration in `member`.
-//! Loads has the disk's free space in `ballot`, its size or 0 in `member`, the drive in `az`, and the
-//! [loads](super::load) in its body.
+//! Unborn's body continues with the table's id and the child's first key. Partition uses only its body, a bare
+//! [`PartitionRecord`]. Recorded has the epoch in `ballot`. DiskFull has the claim in `ballot`, or `u64::MAX`, and the
+//! longest extent in `slot`, or 0. Stalled has the fault in `az`, and the duration in `member`. Loads has the disk's
+//! free space in `ballot`, its size or 0 in `member`, the drive in `az`, and the [loads](super::load) in its body.
 //!
-//! Unused fields are zero, and receivers ignore them. The steps from Unborn on concern only groups
-//! that were split, so all nodes already support them. Learn, Loads and SetAz need cluster version
-//! [`MOVES`](crate::version::ClusterVersion::MOVES), and Demote needs version 7.
+//! Unused fields are zero, and receivers ignore them.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
@@ -226,7 +222,7 @@ pub enum MemberStep {
         member: MemberId,
         /// How the child began.
         origin: Origin,
-        /// The child's table and first key, by which a shard finds an earlier ancestor. Since cluster version 17.
+        /// The child's table and first key, by which a shard finds an earlier ancestor.
         start: Option<(TableId, Separator)>,
     },
     /// This shard keeps the group's log for a split, and has no member of the child: have two of the child's storage
@@ -257,8 +253,7 @@ pub enum MemberStep {
         /// The shard.
         to: Peer,
     },
-    /// What this shard's member of a divided group knows of its partition. Since
-    /// [`SPLITS`](crate::version::ClusterVersion::SPLITS).
+    /// What this shard's member of a divided group knows of its partition.
     Partition(Box<PartitionRecord>),
     /// The system group has written the partition down, and describes its table so.
     Recorded {
@@ -267,17 +262,16 @@ pub enum MemberStep {
         /// Of what is written down.
         epoch: u64,
     },
-    /// The sender's drive has failed, so it takes no members. It repeats this while that lasts. Since
-    /// [`DRIVES`](crate::version::ClusterVersion::DRIVES).
+    /// The sender's drive has failed, so it takes no members. It repeats this while that lasts.
     NoDrive,
-    /// The sender cannot follow its leaders. It repeats this while that lasts. Since cluster version 17.
+    /// The sender cannot follow its leaders. It repeats this while that lasts.
     Stalled {
         /// The cause.
         fault: DiskFault,
         /// The duration so far.
         nanos: u64,
     },
-    /// A router cannot connect to the receiver. Since [`REACHABILITY`](crate::version::ClusterVersion::REACHABILITY).
+    /// A router cannot connect to the receiver.
     RouterFails {
         /// Its random id, in the field `member`.
         router: u64,
@@ -287,8 +281,7 @@ pub enum MemberStep {
         /// How many, in the field `az`.
         routers: u16,
     },
-    /// The sender's disk is full. It repeats this while that lasts. Since
-    /// [`COMPLETENESS`](crate::version::ClusterVersion::COMPLETENESS).
+    /// The sender's disk is full. It repeats this while that lasts.
     DiskFull {
         /// It has no space for this claim, or a lower one. None: small entries still fit into its file.
         rejected: Option<Claim>,
@@ -312,7 +305,7 @@ pub enum MemberStep {
     Loads {
         /// On the disk of the sender; None: it does not know.
         room_bytes: Option<u64>,
-        /// The size of that disk. None if the sender does not know it, or runs 0.3.0 or older.
+        /// The size of that disk. None if the sender does not know it.
         drive_bytes: Option<u64>,
         /// The lowest number among the node's shards on that disk.
         drive: u16,

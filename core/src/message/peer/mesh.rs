@@ -1,5 +1,5 @@
-//! The messages that replace links between all shards, from cluster version 13 on. Shards that share a group are
-//! *partners*, and shard 0 represents its node.
+//! The messages that replace links between all shards. Shards that share a group are *partners*, and shard 0 represents
+//! its node.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -60,7 +60,7 @@ impl Ack {
     pub const LEASE_NANOS: u64 = 400 * Nanos::PER_MILLI;
 }
 
-/// A [`PairMessage::Ack`] that grants any duration. Since cluster version 17.
+/// A [`PairMessage::Ack`] that grants any duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
 pub struct TimedAck {
     /// The other fields.

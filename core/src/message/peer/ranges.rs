@@ -16,8 +16,6 @@
 //!
 //! Items have the layout of a [snapshot's entries](super::snapshot). So have ranges: the key is the range's last key,
 //! or empty for a range without an end, and the item is the digest, 16 bytes in little-endian order.
-//!
-//! Nodes send these messages from cluster version [`REBUILDS`](crate::version::ClusterVersion::REBUILDS) on.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};

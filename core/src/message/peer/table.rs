@@ -24,19 +24,19 @@ pub enum StepKind {
     Dropped = 4,
     /// So much of the table may be used. Not answered.
     Capacity = 5,
-    /// The sender will never create its members. This and the next two exist since cluster version 13.
+    /// The sender will never create its members.
     Declined = 6,
     /// The sender has the table as closed. Answered only once it is open.
     StillClosed = 7,
     /// The table is open to clients.
     Opened = 8,
-    /// The table is deleted: serve only its feeds. Since cluster version 13, like the next.
+    /// The table is deleted: serve only its feeds.
     Retire = 16,
     /// Its groups have logged that; or, with a body, most replicas of one that it leads have full disks.
     Retired = 17,
-    /// The partition of the table of homes whose record is the body is drained. Since cluster version 14.
+    /// The partition of the table of homes whose record is the body is drained.
     HomeDrained = 18,
-    /// A batch of audit records in JSON, with its id in place of a table. Since cluster version 13, like the next three.
+    /// A batch of audit records in JSON, with its id in place of a table.
     Audit = 24,
     /// The batch with this id is chosen.
     Audited = 25,

@@ -35,7 +35,7 @@ fn identity() -> Identity {
         az: 5,
         incarnation: 6,
         authentication: Authentication::Certificate,
-        version: ClusterVersion::FIRST,
+        version: ClusterVersion::OLDEST,
     }
 }
 

@@ -13,7 +13,6 @@
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Coordinator, Outcome, Phase, token_address};
-use crate::message::ErrorCode;
 use crate::message::transact::{
     Address, Attempt, Claim, ClaimNames, Failure, Identity, Step, TransactReply, TransactRequest,
 };
@@ -97,12 +96,6 @@ impl Coordinator {
         };
         match (std::mem::take(&mut state.sent), response) {
             (Sent::Claim, Ok(Done)) => self.prepare_all(),
-            // A node or a router of an earlier release does not know the step.
-            (Sent::Claim, Err(failure))
-                if failure.is(ErrorCode::MalformedMessage) && !claimant.has_principal() =>
-            {
-                self.prepare_all()
-            }
             (Sent::Claim, Ok(Inherited { group, parent })) => {
                 state.consulted = Some(group);
                 self.send(state, Sent::FindClaim, parent.request(find))

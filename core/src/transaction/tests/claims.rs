@@ -133,13 +133,6 @@ fn old_and_new_coordinators_replay_each_others_transactions() {
 }
 
 #[test]
-fn a_transaction_commits_on_nodes_that_do_not_know_claims() {
-    let (mut coordinator, _) = Coordinator::claiming(with_token(REQUESTS[0], 0), "first").unwrap();
-    let next = coordinator.advance(vec![Err(Failure::new(ErrorCode::MalformedMessage, ""))], 0);
-    assert!(!is_replay(&Cluster::new().drive(next, |responses| coordinator.advance(responses, 0))));
-}
-
-#[test]
 fn a_rejected_claim_commits_nothing_and_hides_no_receipt() {
     let full = Failure::new(ErrorCode::DiskFull, "");
     for actions in REQUESTS {

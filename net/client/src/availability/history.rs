@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::HISTORY_TABLE;
 use super::report::{Journal, Report};
-use crate::transport::lock;
 use crate::{
     BatchWrite, Client, ClientError, Comparison, ConditionExpression, ErrorCode, Item,
     KeyAttribute, KeySchema, KeyType, Operand, SortKey, Table, from_item, to_item,
 };
+use forebay_wire::lock;
 
 /// How long reports are kept: an error budget's 30 days, and a margin.
 pub const RETENTION_SECONDS: u64 = 35 * 86_400;

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::counts::{OTHER_TABLES, RequestCounts};
+use super::{OTHER_TABLES, RequestCounts};
 use crate::deadline::random;
 
 /// The length of a bucket.

@@ -11,8 +11,8 @@ use super::{
     ANY_REGION, History, Journal, Operation, Outcome, RequestCounts, Scope, TableCounts, View,
     is_internal_table, traced, unix_seconds,
 };
-use crate::transport::lock;
 use crate::{BatchResult, Client, ClientError, Regions, Table};
+use forebay_wire::lock;
 
 /// The precision of the times in reports.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -181,7 +181,7 @@ impl Table {
         operation: Operation,
         run: impl Future<Output = Result<T, ClientError>>,
     ) -> impl Future<Output = Result<T, ClientError>> {
-        self.counted_by(operation, run, Outcome::of_error)
+        self.counted_by(operation, run, ClientError::outcome)
     }
 
     /// Like [`Table::counted`], for any type of error.
@@ -209,9 +209,9 @@ impl Table {
         if let Some(mut pending) = pending {
             let outcomes = pending.outcomes.insert(RequestCounts::default());
             match &results {
-                Err(error) => outcomes.count(operation, Outcome::of_error(error)),
+                Err(error) => outcomes.count(operation, error.outcome()),
                 Ok(results) => results.iter().for_each(|result| {
-                    let error = result.as_ref().err().map(|error| Outcome::of_error(error));
+                    let error = result.as_ref().err().map(|error| error.outcome());
                     outcomes.count(operation, error.unwrap_or(Outcome::Succeeded));
                 }),
             }

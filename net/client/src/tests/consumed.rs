@@ -1,11 +1,7 @@
-//! Tests of consumed capacity, with nodes that report it and with older nodes that do not.
-
-use std::sync::{Arc, Mutex};
+//! Tests of consumed capacity.
 
 use forebay_core::admission::Units;
-use forebay_core::message::{
-    ArchivedBatchWriteRequest, BatchGetReply, BatchWriteReply, ErrorCode, GetReply, Kind, PageReply,
-};
+use forebay_core::message::{BatchGetReply, BatchWriteReply, GetReply, Kind, PageReply};
 
 use super::fake::{Act, Asked, FakeNode};
 use super::{key, one_connection};
@@ -47,40 +43,4 @@ async fn who_asks_hears_what_each_operation_consumed_and_a_meter_adds_it_up() {
     assert_eq!(meter.total(), 7.0);
     let by_table = meter.by_table();
     assert_eq!((by_table.len(), by_table[0].read_capacity_units), (1, 3.0));
-}
-
-#[tokio::test]
-async fn nodes_that_do_not_know_the_question_serve_all_the_same() {
-    let asked_times = Arc::new(Mutex::new(Vec::new()));
-    let seen = asked_times.clone();
-    let node = FakeNode::start(1, move |asked| {
-        seen.lock().unwrap().push((asked.kind, asked.asks));
-        // A router has divided the batch: one node is old.
-        if asked.kind == Kind::BatchWrite {
-            let writes = asked.message::<ArchivedBatchWriteRequest<'_>>().operations.len();
-            let mut outcomes = vec![0; writes];
-            if asked.asks {
-                outcomes[0] = ErrorCode::UnsupportedVersion as u16;
-            }
-            return asked.reply_with(&BatchWriteReply { outcomes }, Units { halves: 2 });
-        }
-        if asked.asks { asked.refuse(ErrorCode::UnsupportedVersion, 0) } else { asked.written() }
-    })
-    .await;
-    let table = node.table(one_connection()).await;
-    let meter = CapacityMeter::new();
-    let metered = table.metered(&meter);
-    for _ in 0..2 {
-        metered.put(&key(1)).send().await.unwrap();
-    }
-    let asked = std::mem::take(&mut *asked_times.lock().unwrap());
-    assert_eq!(asked, [(Kind::Put, true), (Kind::Put, false), (Kind::Put, false)]);
-    assert!(!meter.by_table()[0].is_complete);
-
-    let meter = CapacityMeter::new();
-    let writes = [1, 2].map(|id| BatchWrite::Put(key(id)));
-    let written = table.metered(&meter).batch_write(&writes).await.unwrap();
-    assert!(written.iter().all(Result::is_ok), "{written:?}");
-    assert_eq!(*asked_times.lock().unwrap(), [(Kind::BatchWrite, true), (Kind::BatchWrite, false)]);
-    assert!(!meter.by_table()[0].is_complete && meter.total() == 1.0);
 }

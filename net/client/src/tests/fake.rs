@@ -12,8 +12,8 @@ use forebay_core::identity::{Affiliation, ClusterIdentity};
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::Value;
 use forebay_core::message::{
-    ArchivedDescribeTableRequest, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
-    Message, NotLeaderReply, ShardAddress, TableReply, WriteReply,
+    ArchivedDescribeTableRequest, DescribeNodeReply, Envelope, ErrorCode, ErrorReply,
+    IdentityReply, Kind, Message, NotLeaderReply, ShardAddress, TableReply, WriteReply,
 };
 use forebay_core::table::{
     KeySchema, KeyType, NODES_ATTRIBUTE, PartitionDescription, TableDescription, TableStatus,
@@ -55,8 +55,15 @@ impl Asked {
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
+        self.reply_in(&Envelope::EMPTY, message)
+    }
+
+    pub(super) fn reply_in<M>(&self, envelope: &Envelope<'_>, message: &M) -> Act
+    where
+        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
+    {
         let mut out = SendBuf::new();
-        frame::append(&mut out, self.correlation, message);
+        frame::append_with(&mut out, self.correlation, envelope, message);
         Act::Send(out)
     }
 
@@ -65,12 +72,8 @@ impl Asked {
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
-        if !self.asks {
-            return self.reply(message);
-        }
-        let mut out = SendBuf::new();
-        frame::append_consumed(&mut out, self.correlation, message, consumed);
-        Act::Send(out)
+        let consumed = self.asks.then_some(consumed);
+        self.reply_in(&Envelope { consumed, ..Envelope::EMPTY }, message)
     }
 
     pub(super) fn written(&self) -> Act {

@@ -258,3 +258,19 @@ async fn only_a_repeatable_write_goes_to_another_region_after_an_unknown_outcome
         assert!(regions.write("tab", put).await.is_ok() && regions.current() == "other");
     }
 }
+
+#[tokio::test]
+async fn a_rejected_transaction_has_the_cause_in_the_replys_envelope() {
+    use forebay_core::message::transact::{Failure, TransactReply};
+    use forebay_core::message::{Envelope, ErrorCause};
+
+    let node = FakeNode::start(1, |asked| {
+        let rejected = TransactReply::Rejected(Failure::new(ErrorCode::Overloaded, "wait"));
+        asked.reply_in(&Envelope::of_error(ErrorCause::Throttled.into()), &rejected)
+    })
+    .await;
+    let table = node.table(one_connection()).await;
+    let result = table.client().transact_get().get(table.get(&key(1))).send().await;
+    let Err(crate::TransactionError::Client(error)) = result else { panic!("{result:?}") };
+    assert_eq!(error.refusal_cause(), Some(ErrorCause::Throttled));
+}

@@ -150,7 +150,10 @@ impl Driver {
         if matches!(reply, TransactReply::Elsewhere(_)) {
             table.refresh_in_background();
         }
-        Ok(reply)
+        Ok(match reply {
+            TransactReply::Rejected(it) => TransactReply::Rejected(it.because(received.cause())),
+            reply => reply,
+        })
     }
 
     /// Whether the transaction failed because a table was replaced by another of its name. It may then begin again.
@@ -161,13 +164,14 @@ impl Driver {
 
     /// The error for a transaction that has written nothing.
     pub(super) fn error(&self, failure: Failure) -> ClientError {
+        let cause = failure.detail.cause;
         let Failure { code, message, retry_after_micros, .. } = failure;
         match ErrorCode::from_wire(code) {
             _ if self.deadline.remaining().is_zero() => self.deadline.timeout(),
             None => ClientError::Protocol(ProtocolError::ErrorCode { code }),
             Some(code) => {
                 let retry_after = crate::wire::retry_after(retry_after_micros);
-                ClientError::Refused { code, message, retry_after, item: None }
+                ClientError::refused_because(code, cause, message, retry_after)
             }
         }
     }
@@ -175,9 +179,9 @@ impl Driver {
 
 fn failure(error: ClientError) -> Failure {
     match error {
-        ClientError::Refused { code, message, retry_after, .. } => Failure {
+        ClientError::Refused { code, cause, message, retry_after, .. } => Failure {
             retry_after_micros: retry_after.map_or(0, |delay| delay.as_micros() as u64),
-            ..Failure::new(code, message)
+            ..Failure::new(code, message).because(cause)
         },
         ClientError::TooLarge { .. } => Failure::new(ErrorCode::InvalidRequest, error.to_string()),
         _ => Failure::new(ErrorCode::LeadershipLost, error.to_string()),

@@ -53,7 +53,7 @@ impl TransactionError {
 
     pub(super) fn availability(&self) -> Outcome {
         match self {
-            TransactionError::Client(error) => Outcome::of_error(error),
+            TransactionError::Client(error) => error.outcome(),
             _ => Outcome::Rejected,
         }
     }

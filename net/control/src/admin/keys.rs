@@ -22,7 +22,7 @@ pub enum KeyCommand {
         id: String,
     },
     /// Sets whether routers recognise retries of the writes that are signed with one access key. Routers recognise a
-    /// retry by the invocation id, which an AWS SDK repeats in every attempt of a request. Since cluster version 17.
+    /// retry by the invocation id, which an AWS SDK repeats in every attempt of a request.
     SetRetryIds {
         /// The key's id.
         id: String,
@@ -36,7 +36,7 @@ pub enum KeyCommand {
         /// The revision of the key list that the caller already has.
         revision: Option<u64>,
         /// If set, requests the changes after this revision of the access list (all access keys, roles, policies and
-        /// issuers), instead of the key list. A server of an older release ignores this field.
+        /// issuers), instead of the key list.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         after: Option<u64>,
     },

@@ -181,7 +181,7 @@ pub enum AdminCommand {
     Audit(AuditCommand),
     /// One step of a forced recovery, which `forebay admin recover` runs for groups that have lost their quorum.
     Recover(Box<RecoverCommand>),
-    /// Changes the leaders' lease duration, or the zones preferred for leaders. Since cluster version 17.
+    /// Changes the leaders' lease duration, or the zones preferred for leaders.
     Leadership(LeadershipChange),
 }
 
@@ -343,7 +343,7 @@ pub struct GroupDescription {
     /// The group's members, as of the newest chosen membership change. Each tuple is a member's shard, its availability
     /// zone, and what it stores (`storage` or `log`).
     pub members: Vec<(u32, u16, String)>,
-    /// The shards of the non-voting members. Only the group's leader reports them, and only in releases after 0.2.0.
+    /// The shards of the non-voting members. Only the group's leader reports them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub learners: Option<Vec<u32>>,
     /// The shards of the members that are unreachable, or whose WAL accepts no writes. Only the group's leader reports

@@ -8,21 +8,17 @@ use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::random;
 use forebay_core::routing::PartitionRecord;
-use forebay_core::table::{RANGES_MAX, TableSettings};
+use forebay_core::table::TableSettings;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use super::security::audit::Auditing;
-use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, items, system_key};
+use super::{Begin, Chosen, Order, Topology, TopologyNode, Write, items, system_key};
 
 /// The most partitions that a table can be created with.
-const PARTITIONS_MAX: u32 = 1 << 17;
-/// The most partitions of a new table before cluster version 3. At those versions, the table's single item in the
-/// system group contains all its partitions.
-const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
+pub const PARTITIONS_MAX: u32 = 1 << 17;
 
-/// The state that all parts of the system group's state machine share: the node list, the active cluster version, the
-/// writes that wait to be logged, and the orders that wait to be sent to shards.
+/// The state that all parts of the system group's state machine share: the node list, the writes that wait to be
+/// logged, and the orders that wait to be sent to shards.
 #[derive(Debug, Default)]
 pub struct Context {
     pub(super) random_state: u64,
@@ -30,7 +26,6 @@ pub struct Context {
     shards: usize,
     /// The node list. None on a standalone node.
     pub(super) topology: Option<Arc<Topology>>,
-    pub(super) version: ClusterVersion,
     pub unix_millis_at_zero: u64,
     pub(super) writes: VecDeque<Write>,
     pub(super) orders: Vec<Order>,
@@ -43,7 +38,6 @@ impl Context {
         Context {
             random_state: begin.random_seed,
             shards: begin.shards,
-            version: ClusterVersion::FIRST,
             unix_millis_at_zero: begin.unix_millis_at_zero,
             ..Context::default()
         }
@@ -79,11 +73,6 @@ impl Context {
         random::next(&mut self.random_state)
     }
 
-    /// Whether the cluster version stores each partition in an item of its own.
-    pub(super) fn writes_partitions(&self) -> bool {
-        self.version >= ClusterVersion::PARTITION_ITEMS
-    }
-
     /// Removes the next write from the queue, for the shard to propose to the system group's log.
     #[inline]
     pub fn next_write(&mut self) -> Option<Write> {
@@ -112,7 +101,7 @@ impl Context {
         item: Vec<u8>,
         key: KeyBuf,
     ) {
-        let shows = !matches!(then, Some(Chosen::Members(..) | Chosen::MembersOf(_)));
+        let shows = !matches!(then, Some(Chosen::Members(..)));
         self.writes.push_back(Write { key, item: Some(item), table, then, shows });
     }
 
@@ -149,32 +138,10 @@ impl Context {
         self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
     }
 
-    /// Like [`Context::check_version`], but the error is a message for the operator. `what` is the beginning of that
-    /// message, such as "drain requires".
-    pub(super) fn require(&self, what: &str, required: ClusterVersion) -> Result<(), String> {
-        let (active, advice) = (self.version, "run `forebay admin finish-upgrade`");
-        let words = |_| format!("{what} cluster version {required} (active: {active}); {advice}");
-        self.check_version(required).map_err(words)
-    }
-
-    pub fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
-        // A standalone node passes every check. It always runs the newest version that its binary supports, and has
-        // recorded that version in its data directory.
-        match self.topology.is_none() || self.version >= required {
-            true => Ok(()),
-            false => Err(NotStored::TooEarly { active: self.version, required }),
-        }
-    }
-
-    /// The most partitions that a new table can have.
-    pub fn partitions_max(&self) -> u32 {
-        if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
-    }
-
     /// The number of partitions that a new table needs for its `WarmThroughput` setting, which is the traffic that the
     /// table must be able to serve from the start. The result is capped at the most partitions that a new table can
     /// have.
     pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
-        settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
+        settings.throughput(None).warm_partitions.min(PARTITIONS_MAX.into()) as u32
     }
 }

@@ -28,10 +28,9 @@
 //! partitions are adjacent. They are in the order of their key ranges, except among partitions whose ranges begin at
 //! the same hash. A partition keeps its item's key when it splits.
 //!
-//! **Before cluster version [`PARTITION_ITEMS`](forebay_core::version::ClusterVersion::PARTITION_ITEMS)**, a table's
-//! item also contains its partitions: it is a complete [`TableDescription`], rewritten at each membership change. Every
-//! later version can read this old format. If a table has both an item in the old format and separate partition items,
-//! the migration to the new format was interrupted. The newer record of each partition then counts.
+//! **In the old format**, a table's item also contains its partitions: it is a complete [`TableDescription`]. The leader
+//! migrates such a table as it loads it. If a table has both an item in the old format and separate partition items,
+//! the migration was interrupted. The newer record of each partition then counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -236,7 +235,7 @@ pub fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     let name = KeyRef::validate(key).ok().map(|key| key.partition_key());
     let item = ItemRef::validate(item).ok()?;
     if name == Some(NODES_KEY.as_bytes()) {
-        return Some(Known::Nodes(read_json(item)));
+        return Some(Known::Nodes(read_json(item).map(Topology::migrated)));
     }
     if name == Some(DRAINS_KEY.as_bytes()) {
         return read_json(item).map(Known::Drains);

@@ -123,10 +123,7 @@ impl SystemState {
             let Some((id, (record, settings, item, is_inline))) = loading.tables.pop_first() else {
                 // Partitions without a table are left from an unfinished creation, or from a deletion.
                 let remains = std::mem::take(&mut loading.partitions);
-                let remains = remains.into_values();
-                self.leftovers
-                    .queue
-                    .extend(remains.map(|of| Remains { partitions: of, have_items: true }));
+                self.leftovers.queue.extend(remains.into_values());
                 for (id, name) in std::mem::take(&mut loading.half_retired) {
                     self.context.free_name(id, &name, Chosen::Retired(id));
                 }
@@ -145,9 +142,9 @@ impl SystemState {
                 self.notices.begin(id, now);
             }
             self.deriving.note(id, &settings);
-            self.catalog.insert(Table { record, settings, partitions, logged: status, is_inline });
+            self.catalog.insert(Table { record, settings, partitions, logged: status });
             if is_inline {
-                self.catalog.inline.insert(id);
+                self.migrate(id);
             }
             match status {
                 // Not all initial members of the table's groups are known to exist: a shard may have been down when the
@@ -166,31 +163,25 @@ impl SystemState {
         }
         Ok(false)
     }
-}
 
-/// The leftover partitions of a table that was deleted, or never completely created.
-#[derive(Debug)]
-pub(super) struct Remains {
-    partitions: Partitions,
-    have_items: bool,
+    /// Rewrites a table of the old format: an item for each partition first, and then the table's item without them.
+    fn migrate(&mut self, id: TableId) {
+        let table = self.catalog.get(id).expect("it was just loaded");
+        for record in table.partitions.some(0, table.partitions.len()) {
+            self.context.write_partition(record, None);
+        }
+        self.write_table(&table.record.clone(), None);
+    }
 }
 
 /// The partitions of deleted or incompletely created tables, whose records have yet to be removed from the system
 /// group.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
-    pub(super) queue: VecDeque<Remains>,
+    pub(super) queue: VecDeque<Partitions>,
 }
 
 impl Leftovers {
-    pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
-        // A table in the old format (`is_inline`) keeps its partitions in the table's own item. If the cluster version
-        // allows separate items for partitions, the table's migration to that format may have begun. Its partitions may
-        // then have items of their own, which must be deleted too.
-        let have_items = !is_inline || context.writes_partitions();
-        self.queue.push_back(Remains { partitions, have_items });
-    }
-
     /// Removes up to `SLICE` of the leftover partitions.
     pub(super) fn remove_some(
         &mut self,
@@ -200,17 +191,14 @@ impl Leftovers {
     ) {
         for _ in 0..SLICE {
             let Some(remains) = self.queue.front_mut() else { return };
-            let have_items = remains.have_items;
-            let Some(record) = remains.partitions.pop() else {
+            let Some(record) = remains.pop() else {
                 self.queue.pop_front();
                 continue;
             };
             catalog.forget(record.group);
             placement.forget(record.group);
             catalog.dirty.remove(&record.group);
-            if have_items {
-                context.delete_partition(&record);
-            }
+            context.delete_partition(&record);
         }
     }
 }

@@ -61,12 +61,12 @@ use forebay_core::liveness::Peer;
 use forebay_core::random;
 use forebay_core::table::{TableDescription, TableRecord};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use archive::Archiving;
 pub use archive::restores::{CLOSED, RESTORES_MAX, mark_closed};
 use archive::retired::Lingering;
 use context::Context;
+pub use context::PARTITIONS_MAX;
 pub use items::{
     ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
     nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
@@ -114,8 +114,7 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// Creates a rejection that the sender should retry. The message should contain "try again" or "does not lead",
-    /// because released binaries recognise a temporary rejection only by those words.
+    /// Creates a rejection that the sender should retry.
     pub fn temporary(message: impl Into<String>) -> Rejected {
         Rejected { message: message.into(), is_temporary: true }
     }
@@ -164,9 +163,6 @@ pub enum Chosen {
     /// A partition's record is stored. The fields are the partition's group, the log slot at which the group got the
     /// stored membership, and the stored key range's epoch, which is incremented whenever the range changes.
     Members(GroupId, forebay_core::ids::Slot, u64),
-    /// The item of a table in the old format is stored. That item contains the table's partitions, so the memberships
-    /// of all the table's groups are now stored, as they were when the write was queued.
-    MembersOf(TableId),
     /// The table's capacity or settings are stored.
     Capacity(TableId),
 }
@@ -311,11 +307,10 @@ impl SystemState {
         state
     }
 
-    /// Sets the list of nodes, and with it the active cluster version.
+    /// Sets the list of nodes.
     pub fn set_nodes(&mut self, topology: Arc<Topology>) {
-        self.context.version = self.context.version.max(topology.version);
         self.placement.set_nodes(&topology);
-        self.placement.set_moves(self.context.version >= ClusterVersion::MOVES, self.balances);
+        self.placement.enable_moves(self.balances);
         self.context.topology = Some(topology);
         self.drains.apply(&self.context, &mut self.placement);
         self.maintenance.apply(&self.context, &mut self.placement);
@@ -339,8 +334,7 @@ impl SystemState {
         }
         self.derive_some(now);
         self.create_some();
-        self.migrate_slice();
-        self.write_members(now);
+        self.write_members();
         self.leftovers.remove_some(&mut self.context, &mut self.catalog, &mut self.placement);
         self.retire_one(now);
         self.drain_home(now);
@@ -354,8 +348,7 @@ impl SystemState {
             && self.catalog.dirty.is_empty()
             && self.leftovers.queue.is_empty())
             || self.changes.is_busy()
-            || self.deriving.is_busy()
-            || self.catalog.is_migrating(&self.context);
+            || self.deriving.is_busy();
         has_work && !self.is_loading() && self.context.writes.is_empty()
     }
 
@@ -369,7 +362,6 @@ impl SystemState {
             (None, _) => {}
         };
         note(self.changes.wake_at());
-        note(self.catalog.inline.write_at());
         note(self.notices.wake_at());
         note(self.deriving.wake_at());
         note(self.lingering.home_drain.as_ref().map(|it| it.due_at));
@@ -379,21 +371,13 @@ impl SystemState {
         earliest
     }
 
-    /// Queues a write of the table's item in the system group, built from `record` and the table's settings. If the
-    /// table is still in the old format, without separate items for its partitions, the item contains the partitions
-    /// too. `then` is reported to the state machine once the write is chosen.
+    /// Queues a write of the table's item in the system group, built from `record` and the table's settings. `then` is
+    /// reported to the state machine once the write is chosen.
     fn write_table(&mut self, record: &TableRecord, then: Option<Chosen>) {
         let table = self.catalog.get_mut(record.id).expect("the table is known");
         table.logged = record.status;
         self.deriving.note(record.id, &table.settings);
-        let item = match table.is_inline {
-            true => {
-                let count = table.partitions.len();
-                record.add_capacity(record.describe(count, |at| table.partitions.get(at)).to_item())
-            }
-            false => record.to_item(),
-        };
-        let item = table.settings.add_to(item);
+        let item = table.settings.add_to(record.to_item());
         let bytes = item.to_bytes().expect("a table's item is far smaller than items may be");
         let mut key = KeyBuf::new();
         system_key(&self.catalog.name_of(record), &mut key);

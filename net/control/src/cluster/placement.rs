@@ -67,7 +67,6 @@ use forebay_core::message::peer::{DiskFault, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use super::balance::{Balance, ZoneRule};
 use crate::cluster::nodes::topology::{Topology, TopologyNode, node_of, peer_of};
@@ -307,12 +306,10 @@ impl Placement {
     pub fn set_nodes(&mut self, topology: &Topology) {
         let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
         self.nodes = topology.nodes.iter().map(node).collect();
-        self.balance.changes_numbers = topology.version >= ClusterVersion::SHARD_MOVES;
         self.balance.set_nodes(topology.nodes.iter().map(|it| (Az(it.az), it.kept_shards())));
         self.set_zones(topology);
         self.all_from = Some(GroupId(0));
         self.moving.changed_at = None;
-        self.absences.may_demote = topology.version >= ClusterVersion::MAINTENANCE;
     }
 
     /// Sets the nodes that are being drained, by their indexes in the list.
@@ -693,7 +690,7 @@ impl Placement {
             if dead.is_none() {
                 // In a group with one voter, add the new member as a learner, without a vote. As a second voter, it
                 // would be needed for every quorum, and the group would have to wait until it had caught up.
-                let order = match left.len() == 1 && self.absences.may_demote {
+                let order = match left.len() == 1 {
                     true => MemberStep::Learn { group: id, slot, member, peer, az },
                     false => MemberStep::Add { group: id, slot, member, peer, az },
                 };

@@ -15,6 +15,7 @@ mod maintenance;
 mod restores;
 mod splits;
 
+use forebay_core::version::ClusterVersion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -30,7 +31,7 @@ use super::*;
 
 const NODES: u16 = 3;
 
-fn topology(version: ClusterVersion) -> Arc<Topology> {
+fn topology() -> Arc<Topology> {
     let address = |port: u16| vec![SocketAddr::from(([127, 0, 0, 1], port)); 2];
     let node = |place: u16| TopologyNode {
         node_id: [place as u8; 16],
@@ -46,7 +47,7 @@ fn topology(version: ClusterVersion) -> Arc<Topology> {
     };
     Arc::new(Topology {
         cluster_id: [7; 16],
-        version,
+        version: ClusterVersion::NEWEST,
         secured: false,
         leadership: Default::default(),
         lineage: Default::default(),
@@ -58,7 +59,6 @@ struct World {
     items: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Groups with a member on a shard.
     groups: BTreeSet<(GroupId, Peer)>,
-    version: ClusterVersion,
     state: SystemState,
     now: Nanos,
     leads: u64,
@@ -74,12 +74,11 @@ struct World {
 }
 
 impl World {
-    fn new(version: ClusterVersion) -> World {
+    fn new() -> World {
         let mut world = World {
             items: BTreeMap::new(),
             groups: BTreeSet::new(),
-            version,
-            state: begin(version, 1),
+            state: begin(1),
             now: Nanos(1),
             leads: 1,
             answers: Vec::new(),
@@ -95,7 +94,7 @@ impl World {
     /// Changes the system group's leader. The new one loads the stored items.
     fn lead_anew(&mut self) {
         self.leads += 1;
-        self.state = begin(self.version, self.leads);
+        self.state = begin(self.leads);
         self.load();
     }
 
@@ -208,7 +207,7 @@ impl World {
             let table = self.state.catalog.get(*table).expect("it has a name");
             assert_eq!(table.record.status, TableStatus::Active);
             assert_eq!(table.describe().validate(), Ok(()));
-            partitions += if table.is_inline { 0 } else { table.partitions.len() };
+            partitions += table.partitions.len();
             for record in table.partitions.some(0, table.partitions.len()) {
                 let members = record.members.configuration.members().iter();
                 groups.extend(members.map(|member| (record.group, member.peer)));
@@ -225,12 +224,12 @@ impl World {
     }
 }
 
-fn begin(version: ClusterVersion, random_seed: u64) -> SystemState {
+fn begin(random_seed: u64) -> SystemState {
     SystemState::new(Begin {
         ballot: Ballot(random_seed),
         random_seed,
         shards: 1,
-        topology: Some(topology(version)),
+        topology: Some(topology()),
         replace_after_nanos: DEAD_AFTER_NANOS,
         balances: false,
         unix_millis_at_zero: 1_000_000,
@@ -240,7 +239,7 @@ fn begin(version: ClusterVersion, random_seed: u64) -> SystemState {
 #[test]
 fn a_table_of_very_many_partitions_is_made_read_and_deleted_in_slices() {
     let count = or_soak(20_000, 100_000);
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let told = |world: &mut World, what: &str| {
         let mut nanos = std::mem::take(&mut world.nanos);
         nanos.sort_unstable();
@@ -272,24 +271,22 @@ fn a_table_of_very_many_partitions_is_made_read_and_deleted_in_slices() {
 
 #[test]
 fn tables_come_to_the_same_end_wherever_the_lead_changes() {
-    for version in [ClusterVersion::FIRST, ClusterVersion::NEWEST] {
-        for turns in 0..40 {
-            let mut world = World::new(version);
-            let old = world.create("old", 100);
-            world.settle();
-            world.create("new", 100);
-            world.state.delete(old);
-            for _ in 0..turns {
-                world.turn();
-            }
-            world.lead_anew();
-            world.settle();
-            world.check();
-            let names = world.state.catalog.names();
-            assert!(!names.contains_key("old") || turns == 0, "{turns} turns");
-            let answered = |name: &str| world.answers.iter().any(|a| a.description.name == name);
-            assert!(names.contains_key("new") || !answered("new"));
+    for turns in 0..40 {
+        let mut world = World::new();
+        let old = world.create("old", 100);
+        world.settle();
+        world.create("new", 100);
+        world.state.delete(old);
+        for _ in 0..turns {
+            world.turn();
         }
+        world.lead_anew();
+        world.settle();
+        world.check();
+        let names = world.state.catalog.names();
+        assert!(!names.contains_key("old") || turns == 0, "{turns} turns");
+        let answered = |name: &str| world.answers.iter().any(|a| a.description.name == name);
+        assert!(names.contains_key("new") || !answered("new"));
     }
 }
 
@@ -310,45 +307,33 @@ fn grow(world: &mut World, group: GroupId, slot: u64) {
 }
 
 #[test]
-fn tables_of_earlier_programs_are_taken_over_wherever_the_lead_changes() {
-    for turns in 0..40 {
-        let mut world = World::new(ClusterVersion::FIRST);
-        let tables = [world.create("small", 2), world.create("large", 300)];
-        world.settle();
-        assert_eq!(world.items.len(), 2);
-        let groups: Vec<GroupId> =
-            tables.iter().flat_map(|table| world.groups_of(*table)).collect();
-        let grown = [groups[0], groups[5], groups[301]];
-        grow(&mut world, grown[0], 1);
-        world.version = ClusterVersion::NEWEST;
-        world.state.set_nodes(topology(world.version));
-        for turn in 0..turns {
-            if turn == 7 {
-                grow(&mut world, grown[1], 2);
-                grow(&mut world, grown[2], 3);
-            }
-            world.turn();
-        }
+fn tables_of_the_old_format_are_migrated_wherever_the_lead_changes() {
+    let mut world = World::new();
+    let tables = [world.create("small", 2), world.create("large", 300)];
+    world.settle();
+    let migrated = world.items.clone();
+    let old_item = |id: TableId| {
+        let table = world.state.catalog.get(id).expect("it exists");
+        let mut key = KeyBuf::new();
+        system_key(&table.record.name, &mut key);
+        (key.as_bytes().to_vec(), table.describe().to_item().to_bytes().unwrap())
+    };
+    let old = BTreeMap::from(tables.map(old_item));
+    for writes in [0, 1, 2, 3, 150, 302, 303] {
+        world.items = old.clone();
+        world.lead_anew();
+        world.state.context.writes.truncate(writes);
+        world.turn();
         world.lead_anew();
         world.settle();
-        assert_eq!(world.items.len(), 2 + groups.len(), "after {turns} turns");
-        world.lead_anew();
-        for (group, slot) in grown.into_iter().zip([1, 2, 3]) {
-            let is_known = if slot == 1 { turns > 0 } else { turns > 9 };
-            let (table, index) = world.state.catalog.find(group).expect("it exists");
-            let known = table.partitions.get(index).members.slot;
-            assert!(known == Slot(slot) || !is_known, "{turns} turns: {known}, not {slot}");
-            assert_eq!(world.state.catalog.written(group), Some(known));
-        }
-        for table in tables {
-            assert!(!world.state.catalog.get(table).expect("it exists").is_inline);
-        }
+        world.check();
+        assert!(world.items == migrated, "the first leader has made {writes} writes");
     }
 }
 
 #[test]
 fn a_table_is_active_with_majorities_and_founded_with_all() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.away.extend([peer_of(2, ShardId(0)), peer_of(2, ShardId(1))]);
     world.create("table", 100);
     (0..100).for_each(|_| world.turn());
@@ -364,7 +349,7 @@ fn a_table_is_active_with_majorities_and_founded_with_all() {
 
 #[test]
 fn a_creation_that_finds_no_room_is_given_up_and_leaves_nothing() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let table = world.create("table", 50);
     world.turn();
     world.state.work(world.now);
@@ -376,11 +361,11 @@ fn a_creation_that_finds_no_room_is_given_up_and_leaves_nothing() {
 
 #[test]
 fn nobody_lets_go_of_a_member_before_all_is_read() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.create("table", 1);
     world.settle();
     let (group, _) = *world.groups.first().expect("a member");
-    world.state = begin(world.version, 9);
+    world.state = begin(9);
     assert!(!world.state.may_drop(group, MemberId(77), Slot(0)));
     world.load();
     assert!(!world.state.may_drop(group, MemberId(77), Slot(0)), "its leader has not reported");
@@ -389,8 +374,8 @@ fn nobody_lets_go_of_a_member_before_all_is_read() {
 
 #[test]
 fn a_node_is_struck_out_when_nobody_hears_it_and_it_holds_nothing() {
-    let mut world = World::new(ClusterVersion::NEWEST);
-    let known = topology(world.version);
+    let mut world = World::new();
+    let known = topology();
     let gone = peer_of(2, ShardId(0))..=peer_of(2, ShardId(1));
     let missed = std::cell::Cell::new(0);
     let heard_by = std::cell::Cell::new(&[][..]);
@@ -424,7 +409,8 @@ fn a_node_is_struck_out_when_nobody_hears_it_and_it_holds_nothing() {
 
 #[test]
 fn the_next_version_waits_for_each_node_by_name() {
-    let known = topology(ClusterVersion::FIRST);
+    let version = ClusterVersion(ClusterVersion::NEWEST.0 - 1);
+    let known = Topology { version, ..Topology::clone(&topology()) };
     let shown = |place| (place != 1).then_some(ClusterVersion::NEWEST);
     let words = with_newest_version(&known, shown, |_| 0).unwrap_err();
     assert!(words.contains("index 1") && !words.contains("index 0"), "{words}");
@@ -433,20 +419,13 @@ fn the_next_version_waits_for_each_node_by_name() {
 }
 
 #[test]
-fn settings_need_version_7_follow_their_revisions_and_outlive_a_leader() {
+fn settings_follow_their_revisions_and_outlive_a_leader() {
     let revision = |revision| TableSettings {
         revision,
         deletion_protection: true,
         ..TableSettings::default()
     };
-    let mut world = World::new(ClusterVersion::MOVES);
-    let table = world.create("table", 2);
-    world.settle();
-    let (active, required) = (ClusterVersion::MOVES, ClusterVersion::TABLE_SETTINGS);
-    let too_early = Err(NotStored::TooEarly { active, required });
-    assert_eq!(world.state.store_settings(table, revision(1), None, 1), too_early);
-
-    let mut world = World::new(ClusterVersion::TABLE_SETTINGS);
+    let mut world = World::new();
     let table = world.create("table", 2);
     world.settle();
     assert_eq!(world.state.store_settings(table, revision(2), None, 1), Err(NotStored::Conflict));

@@ -177,7 +177,7 @@ impl Locator {
             Locator { setup, configured, is_held: false, mapped: None, home: None, turn };
         let mut list = list.clone();
         let mut is_listed = locator.listens_as_listed(&list, around);
-        if is_listed && list.has_locations() {
+        if is_listed {
             // The stored list may be outdated: this process may run from an old disk snapshot, at an address that the
             // original node has since left. So ask some peers for their lists.
             let peers = locator.next_peers(&list, SOUGHT_MAX);
@@ -185,7 +185,7 @@ impl Locator {
             merge_responses(&mut list, around.describe(&addresses));
             is_listed = locator.listens_as_listed(&list, around);
         }
-        locator.is_held = !is_listed && list.has_locations();
+        locator.is_held = !is_listed;
         locator
     }
 
@@ -215,9 +215,6 @@ impl Locator {
         };
         let mut list = known.clone();
         let is_listed = self.listens_as_listed(known, around);
-        if !known.has_locations() && !self.is_held {
-            return Outcome::default();
-        }
         let mut obstacle = None;
         if !is_listed || self.is_held {
             obstacle = self.announce(own, &mut list, around).err();
@@ -288,12 +285,11 @@ impl Locator {
         around: &mut impl Surroundings,
     ) -> Result<(), Obstacle> {
         let place = list.place_of(&own.node_id).expect("it is listed");
-        let (listed, had_locations) = (list.nodes[place].clone(), list.has_locations());
+        let listed = list.nodes[place].clone();
         let responses = self.ask_peers(list, ASKED_MAX, around);
-        if !list.nodes[place].begins_where(&listed) || !had_locations {
-            // The peers' lists have changed this node's entry, or the cluster version in the list did not allow
-            // announcements before this step. End this step without an announcement. The next step checks the address
-            // again, with the list that now includes the peers' changes.
+        if !list.nodes[place].begins_where(&listed) {
+            // The peers' lists have changed this node's entry. The next step checks the address again, with the list
+            // that now includes the peers' changes.
             return Ok(());
         }
         let (twins, peers): (Vec<_>, Vec<_>) =

@@ -300,14 +300,12 @@ fn nodes_behind_nat_keep_their_listed_addresses() {
 }
 
 #[test]
-fn a_healthy_cluster_and_one_of_an_older_version_send_nothing() {
-    let older = Topology { version: ClusterVersion::CHANGE_LOG, ..list(false) };
-    for mut world in [World::at(&[1, 2, 3], &list(true)), World::at(&[1, 2, 4], &older)] {
-        assert!(world.locators.values().all(|it| !it.is_held()));
-        world.network.nodes.values_mut().for_each(|node| node.system_leader = Some(0));
-        world.network.requests = 0;
-        assert_eq!((world.settle(), world.network.requests), (vec![], 0));
-    }
+fn a_healthy_cluster_sends_nothing() {
+    let mut world = World::at(&[1, 2, 3], &list(true));
+    assert!(world.locators.values().all(|it| !it.is_held()));
+    world.network.nodes.values_mut().for_each(|node| node.system_leader = Some(0));
+    world.network.requests = 0;
+    assert_eq!((world.settle(), world.network.requests), (vec![], 0));
 }
 
 #[test]

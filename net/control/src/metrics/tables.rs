@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::mem::offset_of;
 use std::sync::Mutex;
 
-use forebay_client::availability::{Operation, Outcome, RequestCounts, TableCounts};
 use forebay_core::message::transact::TransactRequest;
 use forebay_core::message::{
     BatchGetRequest, BatchWriteRequest, DeleteRequest, EVENTUAL_VERSION, Eventual, GetRequest,
     Kind, PutRequest, QueryRequest, ScanRequest, UpdateRequest,
 };
+use forebay_wire::availability::{Operation, Outcome, RequestCounts, TableCounts};
 use rkyv::Archived;
 
 /// The most distinct table ids that a `TableCounter` tracks between two calls of `publish`. A request can name any id,

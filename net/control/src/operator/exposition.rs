@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Error;
 use std::sync::{Arc, OnceLock};
 
-use forebay_client::availability::TableCounts;
+use forebay_wire::availability::TableCounts;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use forebay_client::availability::{RequestCounts, TableCounts};
 use forebay_core::admission::Capacity;
+use forebay_wire::availability::{RequestCounts, TableCounts};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Response, StatusCode};

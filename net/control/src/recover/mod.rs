@@ -67,7 +67,7 @@ pub struct Seal {
     /// Whether the partition reports `floor_micros` to the archive as the time of its recovery. The report is part of
     /// the *change feed*, which is the change log as the archive reads it. From the reported time on, the archive then
     /// uses the recovered partition's records instead of any records that were archived before the recovery. The shard
-    /// sets this field, from cluster version 16 on.
+    /// sets this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supersedes: bool,
 }

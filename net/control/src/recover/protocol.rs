@@ -100,14 +100,12 @@ pub enum RecoverStep {
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
     /// Restores entries of the system group's *access list*, which holds what routers need to authorize requests, such
     /// as access keys, policies and roles. Each given entry replaces the stored entry if the stored entry is older.
-    /// Since cluster version 17.
     RestoreAccess(ReplicaId, Ballot, Vec<Change>),
     /// Makes a shard read the cluster's secrets from its replica of the system group, and keep them in memory for the
     /// `WriteSecrets` step. The secrets are the access keys, and the *pairings* with which the cluster reaches other
-    /// regions. They are thus never sent to `forebay admin recover`. Since cluster version 17.
+    /// regions. They are thus never sent to `forebay admin recover`.
     KeepSecrets(ReplicaId),
     /// Writes the secrets that the shard has read in `KeepSecrets` into the shard's new replica of the system group.
-    /// Since cluster version 17.
     WriteSecrets(ReplicaId, Ballot),
     /// Allows the group of a replica that was forced to lead to serve requests. The shard reports the step as done once
     /// the group serves.
@@ -261,10 +259,10 @@ pub struct OpenTransaction {
     pub start_micros: u64,
     /// The random id of the current attempt to commit the transaction.
     pub id: u64,
-    /// When the transaction was prepared in this partition; 0 from a node before cluster version 16.
+    /// When the transaction was prepared in this partition.
     #[serde(default)]
     pub prepared_micros: u64,
-    /// The id of the table that holds the transaction's decision; 0 from a node before cluster version 16.
+    /// The id of the table that holds the transaction's decision.
     #[serde(default)]
     pub home_table: u64,
     /// The encoded keys that the transaction has locked in this partition.

@@ -4,7 +4,6 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Hello, HelloRefusal, HelloRefused, Welcome};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use super::{Conn, Dialing, LinkEvent, Links, Outbox, Phase};
 use crate::frame::Inbox;
@@ -57,7 +56,6 @@ impl Links {
             keep_alives: 0,
             is_silent: false,
             awaits_probe: false,
-            marks_early_acks: false,
         }));
         self.due = self.due.min(now + self.settings.hello_nanos_max);
         match token {
@@ -157,9 +155,7 @@ impl Links {
     /// Validates a Hello, and returns the protocol version that both sides support.
     fn judge_greeting(&mut self, conn: ConnId, hello: &Hello) -> Result<u16, HelloRefusal> {
         if hello.cluster_id == self.me.cluster_id && self.former.contains(&hello.node_id) {
-            // Release 3cbff81 does not know `StruckOut`.
-            let knows = hello.protocol_newest > ClusterVersion::FIRST.protocol();
-            return Err(if knows { HelloRefusal::StruckOut } else { HelloRefusal::UnknownNode });
+            return Err(HelloRefusal::StruckOut);
         }
         let (me, certified) = (self.me_on(conn), self.certified_on(conn, hello));
         let link = self.place(Peer(hello.from)).ok().map(|place| &self.links[place]);
@@ -211,12 +207,8 @@ impl Links {
             };
             self.words.note(reason.name(), who);
             self.dial_failed(peer, !reason.is_ordinary(), now);
-            // Release 3cbff81 does not expect a rejection after its Welcome.
-            if hello.protocol_newest > ClusterVersion::FIRST.protocol() {
-                self.tell(conn, reason);
-                return self.end_after(conn, true, now);
-            }
-            return self.end(conn, now);
+            self.tell(conn, reason);
+            return self.end_after(conn, true, now);
         }
         let link = self.link(peer).expect("it was just there");
         link.seen = link.seen.max((hello.incarnation, hello.dial));
@@ -253,7 +245,7 @@ impl Links {
 
     fn establish(&mut self, conn: ConnId, peer_hello: &Hello, now: Nanos) {
         let peer = Peer(peer_hello.from);
-        self.begin_probe(conn, peer_hello);
+        self.begin_probe(conn);
         let found = self.conn(conn).expect("it was greeted");
         found.phase = Phase::Established;
         let link = self.link(peer).expect("it was greeted");

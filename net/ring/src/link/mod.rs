@@ -199,9 +199,6 @@ struct Conn {
     /// Whether this shard has sent another `Probe` after the connection's initial one, and the peer has not responded
     /// to it yet.
     awaits_probe: bool,
-    /// Whether the peer's release supports two kinds of message: `Probe`, which tests the connection with full-size
-    /// packets, and `EarlyAck`, a heartbeat acknowledgement that overtakes queued messages.
-    marks_early_acks: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,9 +17,8 @@
 //! most of its traffic. The first requests after a pause may therefore meet a fault that it has not found yet.
 
 use forebay_core::liveness::Peer;
-use forebay_core::message::peer::{Hello, Probe};
+use forebay_core::message::peer::Probe;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use super::{Conn, Links};
 use crate::machine::ConnId;
@@ -59,14 +58,12 @@ impl SilentConnections {
 }
 
 impl Links {
-    /// Queues the probe of a connection that has just been established, if the peer's release knows probes.
-    pub(super) fn begin_probe(&mut self, conn: ConnId, peer_hello: &Hello) {
+    /// Queues the probe of a connection that has just been established.
+    pub(super) fn begin_probe(&mut self, conn: ConnId) {
         let Some(found) = self.conn(conn) else { return };
-        if peer_hello.protocol_newest >= ClusterVersion::LINK_PROBES.protocol() {
-            (found.is_silent, found.marks_early_acks) = (true, true);
-            found.outbox.hold_behind(&Probe::FULL_SIZE);
-            self.mark(conn);
-        }
+        found.is_silent = true;
+        found.outbox.hold_behind(&Probe::FULL_SIZE);
+        self.mark(conn);
     }
 
     /// Handles a complete frame on a connection that has been silent since its handshake.
@@ -110,7 +107,7 @@ impl Links {
         let link = &self.links[place];
         let is_remote = link.peer.first_shard() != Peer(self.me.peer).first_shard();
         let Some(conn) = link.established.filter(|_| is_remote) else { return false };
-        let is_ready = |it: &&mut Conn| it.marks_early_acks && !it.is_silent && !it.awaits_probe;
+        let is_ready = |it: &&mut Conn| !it.is_silent && !it.awaits_probe;
         let Some(found) = self.conn(conn).filter(is_ready) else { return false };
         found.awaits_probe = true;
         found.outbox.push_probe(&Probe::FULL_SIZE);

@@ -123,7 +123,7 @@ impl Links {
         let is_probe = frame.kind == PeerKind::Probe as u16;
         if found.is_silent {
             self.end_probe(conn, is_probe);
-        } else if is_probe && found.marks_early_acks {
+        } else if is_probe && phase == Phase::Established {
             self.answer_probe(conn);
         }
         let mut decoded = decode(frame.kind, frame.message_version, frame.payload);

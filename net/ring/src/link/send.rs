@@ -25,10 +25,6 @@ impl Links {
             claims.extend(of.iter().map(|peer| peer.0));
         }
         let settings = self.settings;
-        let conn = self.link(to).and_then(|link| link.established);
-        let marks_early_acks =
-            conn.and_then(|conn| self.conn(conn)).is_some_and(|it| it.marks_early_acks)
-                && !planted::has(Bug::IgnoreLinkQueue);
         let gave_way = self.outbox_of(to).map(|outbox| match message {
             PairMessage::Heartbeat { incarnation, sent_at, .. } => {
                 // Peers that exchange no group messages with this shard get the position too: they may be the only
@@ -49,7 +45,7 @@ impl Links {
                     epoch_count: epoch.count,
                 };
                 let timed = TimedAck { ack, lease_nanos: *lease_nanos };
-                if marks_early_acks && outbox.has_queue() {
+                if outbox.has_queue() && !planted::has(Bug::IgnoreLinkQueue) {
                     // The lease needs the acknowledgement at once, but a follower's staleness bound needs it in order.
                     outbox.push_large(|out| frame::append_peer(out, &timed), &settings);
                     outbox.push_urgent(&EarlyAck(timed), &settings)

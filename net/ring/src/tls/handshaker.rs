@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_core::message::peer::{HelloRefusal, HelloRefused};
-use forebay_core::message::{ErrorCode, ErrorReply};
+use forebay_core::message::{ErrorCause, ErrorCode, ErrorReply};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
@@ -380,7 +380,7 @@ fn tls_required(which: PortKind) -> SendBuf {
                           forebay+tls://HOST:PORT?certificates=DIR",
                 item: None,
             };
-            frame::append(&mut out, 0, &reply);
+            frame::append_error(&mut out, 0, (&reply, ErrorCause::TlsRequired.into()));
         }
         PortKind::Peer => {
             frame::append_peer(&mut out, &HelloRefused::of(HelloRefusal::WrongAuthentication));

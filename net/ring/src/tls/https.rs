@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use forebay_client::tls::https_server;
 use forebay_dynamodb::http::{CommonHeaders, Framing, Response};
+use forebay_wire::tls::https_server;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 

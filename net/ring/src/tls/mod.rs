@@ -16,7 +16,7 @@
 //! does not affect it. The shard and the links see only plaintext, so the simulator drives the same code.
 //!
 //! # Certificates
-//! [`forebay_client::tls`] implements certificates and records. The files are read at startup, and again on
+//! [`forebay_wire::tls`] implements certificates and records. The files are read at startup, and again on
 //! [`NodeTls::reload`].
 //!
 //! # What it costs
@@ -50,7 +50,7 @@ mod shared_port;
 mod tests;
 mod trust;
 
-pub use forebay_client::tls::{
+pub use forebay_wire::tls::{
     ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, certificates_in,
     describe, full_name, hosts, is_older, validities,
 };
@@ -66,4 +66,4 @@ pub use https::Https;
 pub use layer::Layer;
 pub use role_thread::{RoleTls, TlsPortError, WithTls};
 
-use forebay_client::tls::{RecordError, Records, ShakeError, begins_tls, shake};
+use forebay_wire::tls::{RecordError, Records, ShakeError, begins_tls, shake};

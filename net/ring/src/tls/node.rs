@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use forebay_client::availability::{lock, unix_seconds};
-use forebay_client::tls::{Credentials, REGION_PREFIX, Records, ends_at, validities};
+use forebay_wire::tls::{Credentials, REGION_PREFIX, Records, ends_at, validities};
+use forebay_wire::{lock, unix_seconds};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 

@@ -25,13 +25,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use forebay_client::guard::SharedGuard;
 use forebay_core::admission::GrantServer;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedGrantsReply, ErrorCode, ErrorReply, GrantsRequest, Kind, version_of,
 };
 use forebay_core::time::Nanos;
+use forebay_wire::guard::SharedGuard;
 
 use crate::clients::Clients;
 use crate::frame::{self, Frame, SIGN_OF_LIFE};

@@ -49,16 +49,16 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use forebay_client::guard::{self, SharedGuard};
-use forebay_client::tls::Role;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, ArchivedErrorReply, ArchivedLookupRequest,
     ArchivedRoutesReply, DescribeNodeReply, Envelope, ErrorCode, ErrorReply, IdentityReply, Kind,
-    compat, version_of,
+    UNDECODABLE, version_of,
 };
 use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
+use forebay_wire::guard::{self, SharedGuard};
+use forebay_wire::tls::Role;
 
 use crate::access_keys::{AccessCache, Revisions, SIGNALLED_POLL_NANOS, is_settled};
 use crate::admin::{AdminAnswer, AdminCommand, KeyCommand, RoutesPage, SECRETS_DENIED};
@@ -98,7 +98,7 @@ const REFUSED_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 const STOP_NANOS_MAX: u64 = Nanos::PER_SECOND;
 const WHAT_IT_IS: &str = "this is a MemDS server, which only serves route lookups; send requests to a router, or \
     to a storage node";
-const MALFORMED: (ErrorCode, &str) = (ErrorCode::MalformedMessage, compat::UNDECODABLE);
+const MALFORMED: (ErrorCode, &str) = (ErrorCode::MalformedMessage, UNDECODABLE);
 
 /// A MemDS server's configuration.
 pub type MemdsConfig = RoleConfig;
@@ -429,7 +429,7 @@ impl Memds {
     }
 
     /// Handles a shard's response to a poll for access keys. An error response leaves the cached keys unchanged. It
-    /// means that the shard no longer leads the system group, or runs an older binary.
+    /// means that the shard no longer leads the system group.
     fn take_keys(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
         let source = self.sources.get(at);
         let asked_at = source.asked_at(KEYS).ok_or(Trouble::Nonsense)?;

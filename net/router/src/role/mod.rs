@@ -31,7 +31,7 @@ use crate::operator::{ControlConfig, ControlError, ControlServer, RoleSource};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::tls::{Handshaker, NodeTls, RoleTls, TlsError, TlsFiles, TlsPortError};
 pub use addresses::AddressList;
-pub use forebay_net::node::plan::THREADS_MAX;
+use forebay_core::limits::ROLE_THREADS_MAX;
 pub(crate) use poller::role_metrics;
 pub use poller::{Poller, RoleConfig, RoleMetrics};
 use thread::Startup;
@@ -54,7 +54,7 @@ pub enum RoleError {
     #[error("starting a thread: {0}")]
     Thread(std::io::Error),
     /// Configure 1 to 64 threads, and a first port that leaves a port for each.
-    #[error("a router has 1 to {THREADS_MAX} threads, at successive ports up to 65535")]
+    #[error("a router has 1 to {ROLE_THREADS_MAX} threads, at successive ports up to 65535")]
     Threads,
     /// Configure the router's MemDS servers.
     #[error("a router needs the address of at least one MemDS server; two are recommended")]

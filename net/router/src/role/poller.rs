@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use forebay_client::guard::SharedGuard;
+use forebay_wire::guard::SharedGuard;
 use serde_json::json;
 
 use super::{

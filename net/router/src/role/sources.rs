@@ -10,12 +10,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use forebay_client::guard::{self, Pass, SharedGuard};
-use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity, Mismatch};
+use forebay_core::identity::{Affiliation, Mismatch};
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ArchivedErrorReply, ArchivedShardPlace, ErrorCode};
 use forebay_core::routing::pause_nanos;
 use forebay_core::time::Nanos;
+use forebay_wire::guard::{self, Pass, SharedGuard};
 
 use crate::frame::{Frame, FrameError, Inbox};
 use crate::machine::{ConnId, Effects, SendBuf};
@@ -224,16 +224,7 @@ impl Sources {
         shards: &[ArchivedShardPlace],
         now: Nanos,
     ) -> Result<Option<Vec<(Peer, SocketAddr)>>, Trouble> {
-        let (source, guard) = (&self.all[at as usize], &self.watch.guard);
-        // An older release names its cluster only here.
-        if *source.pass.as_ref().ok_or(Trouble::Nonsense)?.shown() == Affiliation::Anonymous {
-            if cluster != ALONE {
-                let shown = Affiliation::Cluster(ClusterIdentity::of(ClusterId(cluster)));
-                guard.admit(source.address, shown)?;
-            } else if guard.current().id().is_some() {
-                return Err(Mismatch::Unjoined.into());
-            }
-        }
+        self.all[at as usize].pass.as_ref().ok_or(Trouble::Nonsense)?;
         if self.cluster.replace(cluster) != Some(cluster) {
             self.nodes = 0;
         }
@@ -559,8 +550,11 @@ mod tests {
     fn a_node_without_a_cluster_does_not_hide_the_other_addresses() {
         let [spare, member] = [4700, 4701].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut sources = Sources::new(vec![spare, member], 1, Nanos(0));
+        let shown =
+            forebay_core::identity::ClusterIdentity::of(forebay_core::identity::ClusterId([7; 16]));
         let mut answer = |at: At, cluster, address| {
-            sources.get(at).pass = sources.watch.guard.admit(address, Affiliation::Anonymous).ok();
+            sources.get(at).pass =
+                sources.watch.guard.admit(address, Affiliation::Cluster(shown.clone())).ok();
             let bytes = rkyv::to_bytes::<Failure>(&ShardPlace::new(Peer(0), address)).unwrap();
             let place = rkyv::access::<ArchivedShardPlace, Failure>(&bytes).unwrap();
             sources.learn(at, cluster, 1, std::slice::from_ref(place), Nanos(0)).unwrap();

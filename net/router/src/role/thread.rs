@@ -13,7 +13,7 @@ use crate::lane::Wakeup;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::ring::{Driver, RingConfig, RingCounters};
 use crate::tls::{RoleTls, WithTls};
-use forebay_net::node::log_span;
+use forebay_ring::log_span::log_span;
 
 /// A state machine that a server's thread can run.
 pub(crate) trait RoleMachine: Machine {

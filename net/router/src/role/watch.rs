@@ -1,7 +1,7 @@
 //! One thread's view of its server's guard.
 
-use forebay_client::guard::SharedGuard;
 use forebay_core::identity::Affiliation;
+use forebay_wire::guard::SharedGuard;
 
 /// How the cluster in use has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

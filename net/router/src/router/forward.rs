@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use forebay_client::availability::Outcome;
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedNotLeaderReply, EVENTUAL_VERSION, Envelope, ErrorCause, ErrorCode,
     Kind, Report, Tag, append_with_staleness_max, version_of,
@@ -13,6 +12,7 @@ use forebay_core::message::{
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Reason, State, Step};
 use forebay_core::time::Nanos;
+use forebay_wire::availability::Outcome;
 
 use super::Router;
 use super::batch::{self, Part};
@@ -282,15 +282,12 @@ impl Router {
                 };
                 let version = staleness_max.map_or(caller.version, |_| EVENTUAL_VERSION);
                 let header = Header { kind: caller.kind as u16, version, correlation };
-                let encoding = self.upstreams.encoding(to);
                 let number = self.upstreams.append(to, now, |out| {
-                    frame::append_payload(out, encoding, header, &envelope, |out| {
-                        match staleness_max {
-                            Some(millis) => {
-                                append_with_staleness_max(out, (caller.version, payload), millis)
-                            }
-                            None => out.extend_from_slice(payload),
+                    frame::append_payload(out, header, &envelope, |out| match staleness_max {
+                        Some(millis) => {
+                            append_with_staleness_max(out, (caller.version, payload), millis)
                         }
+                        None => out.extend_from_slice(payload),
                     })
                 });
                 self.senders.shard = Some(to);
@@ -389,7 +386,6 @@ impl Router {
         else {
             self.decide(slot, |attempt, known| attempt.answered(&at, known));
             let request = self.requests.at(slot);
-            self.awaits_upgrade &= request.write.is_none();
             if request.accepts_stale {
                 self.context.metrics.stale_reads.add(1);
             }
@@ -399,16 +395,6 @@ impl Router {
             self.update_buckets(slot, reply);
             return self.reply(slot, reply);
         };
-        if code == ErrorCode::UnsupportedVersion && self.requests.at(slot).write.is_some() {
-            return self.stamp_refused(slot);
-        }
-        if code == ErrorCode::UnsupportedVersion
-            && self.requests.at(slot).sender.is_some()
-            && self.senders.tag_rejected(self.now)
-        {
-            self.requests.at(slot).sender = None;
-            return self.start(slot);
-        }
         let is_stale = code == ErrorCode::TooStale && self.requests.at(slot).is_eventual_api_read();
         if is_stale {
             self.note_stale_replica(slot, at);
@@ -632,10 +618,9 @@ impl Router {
         match caller.origin {
             Origin::Native => {
                 self.clients.expect_reply(conn, payload.len());
-                let (encoding, header) =
-                    (self.clients.encoding(conn), Header { kind, version, correlation });
+                let header = Header { kind, version, correlation };
                 self.clients.reply_by(conn, |out| {
-                    frame::append_payload(out, encoding, header, envelope, |out| {
+                    frame::append_payload(out, header, envelope, |out| {
                         out.extend_from_slice(payload)
                     })
                 })

@@ -1,8 +1,8 @@
 //! Keeps a router thread within [one cluster](forebay_core::identity).
 
-use forebay_client::guard::{self, SharedGuard};
 use forebay_core::identity::{Affiliation, Mismatch};
 use forebay_core::message::{Envelope, ErrorCode, IdentityReply};
+use forebay_wire::guard::{self, SharedGuard};
 
 use super::Router;
 use super::names::Names;
@@ -44,13 +44,13 @@ impl Router {
                 self.upstreams.await_cluster(at);
                 return true;
             }
-            shown => shown.unwrap_or(Affiliation::Anonymous),
+            _ => guard::shown_in(frame, envelope),
         };
         let (guard, address) = (&self.watch.guard, self.upstreams.address(at));
         let logged = guard.with(|it| it.mismatch_at(address));
         match guard.admit(address, shown) {
             Ok(pass) => {
-                self.upstreams.open(at, pass, guard::agreed_encoding(envelope), self.now);
+                self.upstreams.open(at, pass, self.now);
                 if is_memds {
                     self.keys_signalled();
                 }

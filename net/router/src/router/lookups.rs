@@ -225,9 +225,8 @@ impl Lookups {
         let request = LookupRequest { questions };
         let (at, envelope) =
             (self.servers[server], Envelope { takes_references: true, ..Envelope::EMPTY });
-        let encoding = upstreams.encoding(at);
         let sent = upstreams.append(at, now, |out| {
-            frame::append_with(out, encoding, correlation, &envelope, &request);
+            frame::append_with(out, correlation, &envelope, &request);
         });
         let mut questions = request.questions;
         questions.clear();

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 
-use forebay_client::availability::TableCounts;
 use forebay_core::message::{ErrorCode, Kind};
+use forebay_wire::availability::TableCounts;
 
 use super::http::latency::OPERATIONS;
 use crate::metrics::{ApiLatency, Counter, Gauge, LatencyHistogram, Sample};
-use forebay_net::shard::METRIC_NAMES;
+use forebay_control::metrics::METRIC_NAMES;
 
 macro_rules! values {
     ($($kind:ident $name:ident: $help:literal,)*) => {

@@ -73,10 +73,10 @@ use std::collections::BinaryHeap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use forebay_client::availability::OTHER_TABLES;
-use forebay_core::message::{DescribeNodeReply, Envelope, ShardAddress, compat};
+use forebay_core::message::{DescribeNodeReply, Envelope, ShardAddress};
 use forebay_core::random;
 use forebay_core::time::Nanos;
+use forebay_wire::availability::OTHER_TABLES;
 
 use crate::audit::Sender;
 use crate::clients::{self, Clients};
@@ -84,7 +84,7 @@ use crate::frame::{Frame, PROTOCOL_VERSION, SIGN_OF_LIFE};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::TableCounter;
 use crate::ring::RingCounters;
-pub use crate::role::{DynamoDbEndpoint, THREADS_MAX};
+pub use crate::role::DynamoDbEndpoint;
 use crate::role::{RoleMachine, Watch};
 pub use api::DynamoDbConfig;
 use http::Http;
@@ -153,10 +153,6 @@ pub struct Router {
     memds_list_version: u64,
     requests: Requests,
     throttles: throttles::Throttles,
-    /// Until then, writes are sent without ids.
-    unstamped_until: Nanos,
-    /// No shard has accepted a stamp since one has refused it.
-    awaits_upgrade: bool,
     by_table: TableCounter,
     /// Requests that wait for a retry: time, slot, ticket.
     pauses: BinaryHeap<Reverse<(Nanos, u32, u32)>>,
@@ -202,8 +198,6 @@ impl Router {
             watch: Watch::default(),
             requests: Requests::default(),
             throttles: throttles::Throttles::default(),
-            unstamped_until: Nanos(0),
-            awaits_upgrade: false,
             pauses: BinaryHeap::new(),
             now: Nanos(0),
             look_at: Nanos(0),
@@ -291,7 +285,6 @@ impl Router {
                 is_admitted = self.upstream_identified(at, frame, envelope);
                 return is_admitted;
             }
-            frame.correlation = compat::unmarked(frame.kind, frame.correlation, is_server);
             match is_server {
                 true => is_sound = self.server_frame(at, frame),
                 false if forward::is_stop_notice(frame) => has_stopped = true,

@@ -18,11 +18,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_client::guard::append_router_request;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::message::{ArchivedIdentityReply, IdentityReply, Message as _};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
+use forebay_wire::guard::append_router_request;
 
 use crate::frame::{Inbox, SIGN_OF_LIFE};
 use crate::machine::{ConnId, Effects, SendBuf};

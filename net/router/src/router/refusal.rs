@@ -6,7 +6,7 @@ use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
-use forebay_core::message::{ErrorCause, ErrorCode, ErrorDetail, ErrorReply, compat};
+use forebay_core::message::{ErrorCause, ErrorCode, ErrorDetail, ErrorReply, UNDECODABLE};
 use forebay_core::time::Nanos;
 
 /// Longest message of an error reply.
@@ -65,7 +65,7 @@ impl Refusal {
     pub(super) fn malformed() -> Refusal {
         Refusal {
             detail: ErrorCause::Undecodable.into(),
-            ..Refusal::constant(ErrorCode::MalformedMessage, compat::UNDECODABLE)
+            ..Refusal::constant(ErrorCode::MalformedMessage, UNDECODABLE)
         }
     }
 

@@ -4,14 +4,13 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use forebay_client::guard;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
-    AnswerState, ArchivedLookupReply, Envelope, ErrorCode, Kind, RouteAnswer, Tag, compat,
-    version_of,
+    AnswerState, ArchivedLookupReply, Envelope, ErrorCode, Kind, RouteAnswer, Tag, version_of,
 };
 use forebay_core::table::{TableDescription, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
+use forebay_wire::guard;
 
 use super::batch::Batch;
 use super::http::health;
@@ -92,7 +91,7 @@ impl Router {
         };
         let has_routers_fields = envelope.stamp.is_some() || envelope.tag.is_some();
         if !kind.has_layout(caller.version) || !envelope.suits(kind) || has_routers_fields {
-            let words = compat::unsupported(kind, caller.version, "router");
+            let words = kind.unsupported(caller.version, "router");
             return Err(Refusal::new(ErrorCode::UnsupportedVersion, words));
         }
         if self.stop_by.is_some() {

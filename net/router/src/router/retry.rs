@@ -6,7 +6,6 @@ use forebay_core::message::{ErrorCode, Kind, PutRequest, ReturnValues};
 use forebay_core::planted::{self, Bug};
 use forebay_core::retry::{Absent, Invocation, LeaderTerm, RoutedWrite, Stamp};
 use forebay_core::routing::Step;
-use forebay_core::time::Nanos;
 
 use super::forward::POLICY;
 use super::refusal::Refusal;
@@ -16,14 +15,6 @@ use super::upstreams::At;
 use super::{Router, batch};
 use crate::frame::PAYLOAD_BYTES_MAX;
 use crate::machine::SendBuf;
-
-/// How long the router sends writes without ids after a shard has rejected an id. A shard rejects ids while the
-/// cluster's upgrade to a version that supports them is unfinished.
-const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
-/// A period that follows [`UNSTAMPED_NANOS`], the time for which the router sends no write ids after a shard has
-/// rejected one. During this period the router sends ids again, but still considers it likely that the cluster's
-/// upgrade is unfinished, and that the cluster does not support them.
-const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
 
 /// Returns a smaller payload for a Put that is sent only as a *lookup*, to ask the leader whether it has already
 /// executed the write. The leader does not execute a Put that is sent as a lookup, so the item is reduced to its key.
@@ -55,10 +46,7 @@ impl Router {
         payload: &[u8],
         invocation: Option<Invocation>,
     ) {
-        if !caller.writes_item()
-            || self.now < self.unstamped_until
-            || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX
-        {
+        if !caller.writes_item() || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX {
             return self.submit(caller, payload);
         }
         let mut write = RoutedWrite::new(invocation, || self.random());
@@ -92,7 +80,6 @@ impl Router {
     /// carried the id either. The router sends the write again if that is safe, and otherwise reports an unknown
     /// outcome.
     pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, absent: Absent) {
-        self.awaits_upgrade = false;
         let (now, request) = (self.now, self.requests.at(slot));
 
         // If the write is an SDK's retry, the router has so far only asked the leader about it, and that request has
@@ -109,17 +96,6 @@ impl Router {
         }
     }
 
-    /// Handles a shard's rejection of a write's id (stamp), which the cluster's version does not support yet. The
-    /// router sends the write again without an id. If the router has lost the response to an earlier attempt of the
-    /// write, it reports an unknown outcome instead.
-    pub(super) fn stamp_refused(&mut self, slot: u32) {
-        (self.unstamped_until, self.awaits_upgrade) = (self.now + UNSTAMPED_NANOS, true);
-        match self.requests.at(slot).write.take().is_some_and(|it| it.is_lost()) {
-            true => self.refuse_undecided(slot),
-            false => self.start(slot),
-        }
-    }
-
     /// Whether the client must get "outcome unknown" instead of the error `code`. An earlier attempt of a retried write
     /// may have taken effect, so no error may claim that the write has failed until a leader has looked up its id
     /// (**Rule (lookup first)**). Validation errors are exempt, because an invalid write was invalid in its earlier
@@ -131,26 +107,7 @@ impl Router {
                 code,
                 InvalidExpression | InvalidItem | InvalidKey | InvalidRequest | ItemTooLarge
             )
-            && !self.precedes_upgrade(slot, code)
             && !planted::has(Bug::RefuseBeforeLookup)
-    }
-
-    /// Whether a write that an SDK has retried gets the error `code` instead of "outcome unknown". That is the case
-    /// while the cluster is below version 16, because writes then have no ids that a leader could look up.
-    fn precedes_upgrade(&mut self, slot: u32, code: ErrorCode) -> bool {
-        let Request { caller, write, .. } = *self.requests.at(slot);
-        // The cluster certainly lacks write ids if a shard rejected an id just before this request arrived, or since
-        // then.
-        let is_certain = caller.asked_at < self.unstamped_until;
-        // If a shard last rejected a write id longer ago, the upgrade may have finished meanwhile, so it is only likely
-        // that the cluster lacks write ids. That likelihood suffices for responding to a single write with status 503,
-        // because the SDK then retries with the same id. It does not suffice for reporting a batch's items as
-        // unprocessed, which would claim that no earlier attempt has taken effect.
-        let is_likely = self.awaits_upgrade
-            && caller.asked_at < self.unstamped_until + UPGRADE_NEWS_NANOS
-            && code == ErrorCode::NotLeader
-            && self.http.writes_one_item(caller.conn);
-        (is_certain || is_likely) && !write.is_some_and(|it| it.is_lost())
     }
 
     /// Completes a write with the error that tells the client that the write's outcome is unknown.

@@ -44,8 +44,6 @@ pub(super) struct Senders {
     clients: Vec<Option<Client>>,
     policy: Policy,
     fresh_until: Nanos,
-    /// A node does not know tags, so the cluster's version has no policy and no audit log.
-    untagged_until: Nanos,
     /// The shard for the next poll.
     pub(super) shard: Option<At>,
     poll_at: Nanos,
@@ -70,16 +68,9 @@ impl Senders {
     #[inline]
     pub(super) fn tag(&mut self, caller: &Caller, now: Nanos) -> Option<Arc<str>> {
         let is_fresh = now < self.fresh_until;
-        let is_known = self.policy.revision > 0 || now >= self.untagged_until;
-        let client = self.client(caller.conn).filter(|_| is_known)?;
+        let client = self.client(caller.conn)?;
         let is_checked = client.is_limited || client.is_revocable && !is_fresh;
         client.tag.as_ref().filter(|_| is_checked || is_audited(caller.kind)).cloned()
-    }
-
-    /// Returns whether requests may go without tags. A policy proves that the cluster's version has them.
-    pub(super) fn tag_rejected(&mut self, now: Nanos) -> bool {
-        self.untagged_until = now + FRESH_NANOS;
-        self.policy.revision == 0
     }
 
     /// The address of a connection's client.

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use forebay_client::guard::SharedGuard;
+use forebay_core::limits::ROLE_THREADS_MAX;
+use forebay_wire::guard::SharedGuard;
 
 use super::api::{ApiPort, ApiShare};
 use super::drain::Drain;
@@ -22,7 +23,7 @@ use crate::lane::Wakeup;
 use crate::machine::SendBuf;
 use crate::ring::RingConfig;
 use crate::role::AddressList;
-use crate::role::{RoleError, RoleServer, ServerPlan, THREADS_MAX, ThreadPlan};
+use crate::role::{RoleError, RoleServer, ServerPlan, ThreadPlan};
 use crate::tls::{HTTPS_MEMORY_BYTES, TlsFiles, WithTls};
 
 /// A router's configuration.
@@ -102,7 +103,7 @@ impl RouterServer {
     pub fn start(config: RouterConfig) -> Result<RouterServer, RoleError> {
         let RouterConfig { listen, threads: count, zone, http, .. } = config;
         let has_ports = listen.port() == 0 || listen.port().checked_add(count.max(1) - 1).is_some();
-        if !(1..=THREADS_MAX).contains(&count) || !has_ports {
+        if !(1..=ROLE_THREADS_MAX).contains(&count) || !has_ports {
             return Err(RoleError::Threads);
         }
         if config.memds.is_empty() {

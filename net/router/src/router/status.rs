@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_client::availability::TableCounts;
-use forebay_client::guard::SharedGuard;
+use forebay_wire::availability::TableCounts;
+use forebay_wire::guard::SharedGuard;
 use serde_json::json;
 
 use super::drain::Drain;
@@ -16,7 +16,7 @@ use crate::operator::{Family, Labelled, RoleSource};
 use crate::role::AddressList;
 use crate::role::{Role, ServerInfo};
 use crate::tls::{Https, NodeTls, TlsError};
-use forebay_net::shard::METRIC_NAMES;
+use forebay_control::metrics::METRIC_NAMES;
 
 /// Older access keys are reported: an election takes far less.
 const KEYS_STALE_SECONDS: u64 = 10;
@@ -90,10 +90,6 @@ impl RoleSource for RouterRole {
         let (ready, state, reason) = match (is_ready, complete) {
             _ if self.drain.has_begun() => (false, "stopping", Some("the router is stopping")),
             (false, _) => (false, "waiting", Some("no MemDS server is complete yet")),
-            _ if self.guard.with(|it| it.has_outdated(&self.memds.get())) => {
-                let reason = "the nodes are upgraded, but a MemDS server does not identify its cluster: upgrade it";
-                (false, "waiting", Some(reason))
-            }
             _ if self.paths.are_broken() => {
                 let reason = "the router loses large packets to or from most other nodes, and fails `GET /`: check \
                               the MTU of its network";

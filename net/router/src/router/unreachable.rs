@@ -14,7 +14,7 @@ use super::Router;
 use super::upstreams::At;
 use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame::Frame;
-use forebay_net::replication::REPORTED_SHARDS_MAX;
+use forebay_core::limits::REPORTED_SHARDS_MAX;
 
 /// The correlation id of a report. No request has it.
 pub(super) const REPORT: u64 = 2;

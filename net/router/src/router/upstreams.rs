@@ -18,10 +18,10 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use forebay_client::guard::{self, Pass, SharedGuard};
-use forebay_core::message::{DescribeNodeRequest, Encoding};
+use forebay_core::message::DescribeNodeRequest;
 use forebay_core::routing::{State, pause_nanos};
 use forebay_core::time::Nanos;
+use forebay_wire::guard::{self, Pass, SharedGuard};
 
 use crate::frame::{self, Inbox, PROTOCOL_VERSION, SIGN_OF_LIFE};
 use crate::machine::{ConnId, Effects, SendBuf};
@@ -63,8 +63,6 @@ struct Upstream {
     conn: Option<ConnId>,
     /// While the connection is open.
     pass: Option<Pass>,
-    /// The encoding of `out`. Until the server has responded to the handshake, the router assumes `Fields`.
-    encoding: Encoding,
     /// Numbers the connection attempts, so that a stale result is ignored.
     attempt: u32,
     inbox: Inbox,
@@ -147,7 +145,6 @@ impl Upstreams {
             phase: Phase::Idle,
             conn: None,
             pass: None,
-            encoding: Encoding::Fields,
             attempt: 0,
             inbox: Inbox::default(),
             out: SendBuf::new(),
@@ -169,12 +166,6 @@ impl Upstreams {
 
     pub(super) fn address(&self, at: At) -> SocketAddr {
         self.all[at as usize].address
-    }
-
-    /// The encoding for a frame that is appended now.
-    #[inline]
-    pub(super) fn encoding(&self, at: At) -> Encoding {
-        self.all[at as usize].encoding
     }
 
     pub(super) fn is_open(&self, at: At) -> bool {
@@ -339,7 +330,7 @@ impl Upstreams {
             self.closing.push(conn);
         }
         (dial.inbox, dial.sending, dial.under_way) = (Inbox::default(), false, 0);
-        (dial.pass, dial.encoding) = (None, Encoding::Fields);
+        dial.pass = None;
         dial.out.clear();
         let flushed = std::mem::replace(&mut dial.flushed, dial.appended);
         if !dial.is_shard {
@@ -386,15 +377,12 @@ impl Upstreams {
     }
 
     /// Lets a connection carry requests, because its server was admitted.
-    pub(super) fn open(&mut self, at: At, pass: Pass, agreed: Encoding, now: Nanos) {
+    pub(super) fn open(&mut self, at: At, pass: Pass, now: Nanos) {
         let dial = &mut self.all[at as usize];
         dial.pass = Some(pass);
         if let Phase::Greeting { since } = dial.phase {
             dial.round_trip_nanos = dial.round_trip_nanos.min(now.since(since));
-            (dial.phase, dial.failures, dial.encoding) = (Phase::Open, 0, agreed);
-            if agreed == Encoding::Released {
-                dial.out = frame::to_released(&dial.out);
-            }
+            (dial.phase, dial.failures) = (Phase::Open, 0);
             self.queue(at);
         }
     }

@@ -135,7 +135,7 @@ impl Connection {
         guard::append_request(&mut request);
         let shown = self.exchange(&request, |frame, envelope| {
             Some(match frame.correlation {
-                SIGN_OF_LIFE => Ok(guard::affiliation_in(frame).unwrap_or(Affiliation::Anonymous)),
+                SIGN_OF_LIFE => Ok(guard::shown_in(frame, envelope)),
                 // The server refuses the connection.
                 _ => decode(address, (frame.kind, frame.payload), envelope.cause())
                     .and(Err(Rejection::permanent(unexpected(address)))),

@@ -134,7 +134,7 @@ pub fn join(
                 && !address.ip().is_loopback()
                 && describe(listed.native[0])
                     .is_ok_and(|it| it.instance.process == new.instance.process);
-            let list = match topology.has_locations() && (listed.is_where(&node) || is_own_name) {
+            let list = match listed.is_where(&node) || is_own_name {
                 true => relocated(topology, &node)?,
                 false => topology.clone(),
             };
@@ -151,7 +151,7 @@ pub fn join(
         };
         // A node that has moved may have that link itself.
         let has_link = topology.place_of(&known.node_id).is_some_and(|place| new.reaches(place));
-        let displaced = old.or(listed.filter(|_| topology.has_locations() && !has_link));
+        let displaced = old.or(listed.filter(|_| !has_link));
         let leader = known.live_system_leader().map(Peer);
         if let Some(running) = displaced.filter(|it| is_linked(it)) {
             let can_join_beside = replaces.is_some() && replaced_by(&node, topology).is_none();
@@ -169,7 +169,7 @@ pub fn join(
                 Err(rejection) if rejection.is_temporary => said = rejection.failure.message,
                 Err(rejection) => return Err(rejection.failure),
             }
-        } else if listed.is_some() && topology.has_locations() {
+        } else if listed.is_some() {
             send_list(cluster, &relocated(topology, &node)?)?;
         }
         if Instant::now() > until {

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::Peer;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState, NodeDescription, Pairings,
     RegionCommand,
 };
 use forebay_net::replication::Topology;
 
-use super::{Connection, Rejection, compat, describe, try_ask, unexpected};
+use super::{Connection, Rejection, describe, try_ask, unexpected};
 use crate::address::listed_by;
 use crate::exit::{Exit, Failure};
 
@@ -54,24 +53,13 @@ impl Cluster {
         Cluster { nodes: nodes.collect() }
     }
 
-    /// Returns the cluster that `node` belongs to. Fails if the cluster's active version is below `required`. `feature`
-    /// names what needs that version, for the error message.
-    pub fn requiring(
-        node: SocketAddr,
-        feature: &str,
-        required: ClusterVersion,
-    ) -> Result<Cluster, Failure> {
+    /// Returns the cluster that `node` belongs to. A standalone node counts as a cluster.
+    pub fn of(node: SocketAddr) -> Result<Cluster, Failure> {
         let known = describe(node)?;
-        let (active, advice) = match &known.topology {
-            Some(list) => (list.version, compat::FINISH_UPGRADE),
-            None if known.clustered => {
-                let message =
-                    format!("{node} is not in a cluster yet; run `forebay admin init` first");
-                return Err(Failure::new(Exit::Usage, message));
-            }
-            None => (known.knows, "upgrade the node"),
-        };
-        compat::require(&format!("{feature} require"), required, active, advice)?;
+        if known.clustered && known.topology.is_none() {
+            let message = format!("{node} is not in a cluster yet; run `forebay admin init` first");
+            return Err(Failure::new(Exit::Usage, message));
+        }
         Ok(Cluster::around(node, known.topology.as_ref()))
     }
 

@@ -4,7 +4,6 @@
 //! [`ask`] blocks, and also reaches a node that is in no cluster yet. The services use the pipelined [`transport`].
 
 pub mod audit;
-pub mod compat;
 mod connection;
 pub mod heat;
 pub mod join;
@@ -132,10 +131,7 @@ impl Rejection {
 
     /// The rejection for an [`AdminAnswer::Refused`], whose envelope has named `cause`.
     fn of_refusal(address: SocketAddr, reason: String, cause: ErrorCause) -> Rejection {
-        let is_temporary = match cause {
-            ErrorCause::Other => compat::is_temporary_refusal(&reason),
-            _ => cause == ErrorCause::CommandDeferred,
-        };
+        let is_temporary = cause == ErrorCause::CommandDeferred;
         let failure = match is_temporary {
             true => Failure::new(Exit::Other, format!("{address} reports: {reason}")),
             false => Failure::new(Exit::Usage, format!("{address} rejected the command: {reason}")),
@@ -178,7 +174,6 @@ fn exchange_on(
                 groups.extend(page);
                 position = next;
             }
-            Err(it) if compat::is_unknown_command(&it) => return connection.ask(command),
             other => return other,
         }
     }

@@ -4,21 +4,16 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use forebay_core::plural::counted;
-use forebay_core::version::ClusterVersion;
 use forebay_recovery::Unserved;
 use forebay_services::host::{block_on, runtime};
 
 use super::describe;
 use super::transport::{Identity, Nodes};
 
-/// As far as the node at `address` reaches. Nodes of earlier cluster versions may not know the request, and a
-/// standalone node needs no quorum, so their lists are empty.
+/// As far as the node at `address` reaches. A standalone node needs no quorum, so its list is empty.
 pub fn unserved(address: SocketAddr) -> Result<Vec<Unserved>, String> {
     let node = describe(address).map_err(|it| it.message)?;
-    let Some(list) = node.topology.filter(|it| it.version >= ClusterVersion::FORCED_RECOVERY)
-    else {
-        return Ok(Vec::new());
-    };
+    let Some(list) = node.topology else { return Ok(Vec::new()) };
     let survey = async {
         let transport = Rc::new(Nodes::named(Vec::new(), Identity::Process));
         forebay_recovery::unserved(transport, runtime(), list, &node.missed).await

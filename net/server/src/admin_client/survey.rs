@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use forebay_core::liveness::Peer;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
 
 use super::{KeptConnection, ask_all, unexpected};
@@ -56,8 +55,6 @@ fn survey_of(
     first: &NodeDescription,
     all: &[(SocketAddr, NodeDescription)],
 ) -> Option<Survey> {
-    let version = first.topology.as_ref().map_or(first.knows, |list| list.version);
-    let hides_features_table = version >= ClusterVersion::REACHABILITY;
     let Some(list) = &first.topology else {
         let shards = first.native_ports.iter().map(|port| SocketAddr::new(at.ip(), *port));
         let node = SurveyedNode {
@@ -68,11 +65,10 @@ fn survey_of(
             is_down: false,
         };
         let system_leader = Some(*node.shards.first()?);
-        return Some(Survey { nodes: vec![node], first: 0, system_leader, hides_features_table });
+        return Some(Survey { nodes: vec![node], first: 0, system_leader });
     };
     let mut survey = Survey {
         system_leader: first.system_leader.and_then(|shard| list.native(Peer(shard))),
-        hides_features_table,
         ..Survey::default()
     };
     for (place, node) in list.nodes.iter().enumerate() {

@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use forebay_core::limits::ROLE_THREADS_MAX;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::plan::Auto;
-use forebay_router::router::{RouterConfig, THREADS_MAX};
+use forebay_router::router::RouterConfig;
 use serde::Deserialize;
 
 use crate::address;
@@ -152,8 +153,8 @@ impl Sections {
 /// A role's configured threads: 1 by default, and until the plan has replaced `"auto"`.
 pub(super) fn threads(role: &str, configured: Option<Auto<u16>>) -> Result<u16, String> {
     match configured.and_then(Auto::fixed).unwrap_or(1) {
-        threads @ 1..=THREADS_MAX => Ok(threads),
-        _ => Err(format!("{role}: threads must be 1 to {THREADS_MAX}, or \"auto\"")),
+        threads @ 1..=ROLE_THREADS_MAX => Ok(threads),
+        _ => Err(format!("{role}: threads must be 1 to {ROLE_THREADS_MAX}, or \"auto\"")),
     }
 }
 

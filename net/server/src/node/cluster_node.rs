@@ -1,8 +1,8 @@
 //! Runs a node that belongs to a cluster, and keeps the cluster's node list in DATA/cluster.json.
 //!
-//! The node writes that file at `forebay admin init` or `join`, and whenever the list changes. From
-//! version 2 on, node.toml also records the cluster; it is written before the shards learn of the
-//! version ([`Node::set_topology`]).
+//! The node writes that file at `forebay admin init` or `join`, and whenever the list changes.
+//! node.toml also records the cluster; it is written before the shards learn of the version
+//! ([`Node::set_topology`]).
 //!
 //! A node that starts at its old addresses with an empty directory rejoins as a new node
 //! (`Rejoin`).
@@ -169,6 +169,7 @@ pub(crate) fn start(
     config: NodeConfig,
     directory: DataDirectory,
 ) -> Result<Box<dyn Running>, Failure> {
+    let is_migrated = outdated_version(&config.data_dir).is_some();
     let mut stored = read(&config.data_dir)?;
     let (node_id, belongs_to) = (directory.node_id(), directory.cluster());
     if let Some(stored) = &stored {
@@ -189,18 +190,6 @@ pub(crate) fn start(
     if let Some(files) = &config.tls {
         use_node_certificate(files)?;
         accept_plain_text(config.accept_plain_text);
-    }
-    if let (Some(stored), Some(now)) = (&stored, node.topology_node())
-        && let Some(place) = stored.topology.place_of(&now.node_id)
-        && let az = stored.topology.nodes[place].az
-        && az != now.az
-        && stored.topology.version < ClusterVersion::MOVES
-    {
-        tracing::warn!(
-            "this node's configuration names zone {}, but the node stays in zone {az} until the \
-             upgrade is finished (`forebay admin finish-upgrade`)",
-            now.az
-        );
     }
     if let (Some(stored), Some(now)) = (&stored, node.topology_node())
         && let Some(name) = &now.certified
@@ -233,7 +222,7 @@ pub(crate) fn start(
         locator: None,
         accepts_copy: config.accept_copy,
     };
-    if is_recovered {
+    if is_recovered || is_migrated {
         member.write()?;
     }
     if let Err(failure) = member.apply_topology() {
@@ -275,7 +264,35 @@ pub fn lineage_of(data: &Path) -> Result<Option<Lineage>, Failure> {
     Ok(read(data)?.map(|stored| stored.topology.lineage))
 }
 
+/// Fails if the node's stored list has a version at which this binary cannot run. It takes no lock.
+///
+/// A start would migrate the list and the directory. That needs the operator's consent, because in a rolling upgrade
+/// it would cut the node off from the others, and leave no rollback.
+pub fn check_version(config: &NodeConfig) -> Result<(), Failure> {
+    let directory = DataDirectory::peek(&config.data_dirs()).filter(|_| config.cluster.is_some());
+    let Some(version) = directory.and_then(|(path, ..)| outdated_version(&path)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "this node last ran at cluster version {version}, and this release needs version {}; nothing was changed. \
+         For a rolling upgrade, first upgrade all nodes to release 0.5.0, and run `forebay admin finish-upgrade`. \
+         Or stop all nodes, and start each once with `forebay node --offline-upgrade`, which cannot be rolled back. \
+         If the other nodes run at version {0} already, start only this node with that flag",
+        ClusterVersion::OLDEST
+    );
+    Err(Failure::new(Exit::Usage, message))
+}
+
+/// The version of the stored list, if [`read`] raises it.
+fn outdated_version(data: &Path) -> Option<ClusterVersion> {
+    Some(read_unmigrated(data).ok()??.topology.version).filter(|it| *it < ClusterVersion::OLDEST)
+}
+
 fn read(data: &Path) -> Result<Option<StoredTopology>, Failure> {
+    Ok(read_unmigrated(data)?.map(|it| StoredTopology { topology: it.topology.migrated(), ..it }))
+}
+
+fn read_unmigrated(data: &Path) -> Result<Option<StoredTopology>, Failure> {
     let path = data.join(FILE);
     let bad =
         |problem: String| Failure::new(Exit::Damage, format!("{}: {problem}", path.display()));

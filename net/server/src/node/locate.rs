@@ -61,7 +61,6 @@ pub(super) fn start(
                 outcome = locator.step(&own, &mut network);
                 has_leader = own.live_system_leader().is_some();
                 if outcome == Outcome::default()
-                    && own.topology.as_ref().is_some_and(Topology::has_locations)
                     && !locator.is_held()
                     && name_due_at <= Instant::now()
                 {

@@ -7,7 +7,7 @@
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
 //! | `archive`, `table_services`, `background` | each node's threads for the archive, and for the other background services |
 //! | [`canary`], `overview`, `readiness` | availability as clients see it; the operator port's HTML page; its `/ready` |
-//! | `locate`, `compat`, `rejoin` | new addresses, and the same before cluster version 15; automatic rejoin after a lost directory |
+//! | `locate`, `rejoin` | new addresses; automatic rejoin after a lost directory |
 //! | `succession` | stops the nodes of a cluster that a recovery has replaced |
 //! | [`warnings`], `systemd`, `shutdown` | periodic warnings, the watchdog, the wait before a stop |
 //! | `stop_watchdog` | ends a node whose disk hangs after a stop signal |
@@ -19,7 +19,6 @@ pub mod canary;
 pub mod clock_source;
 pub mod cluster_node;
 mod colocated;
-mod compat;
 mod directory_check;
 pub mod lifecycle;
 mod locate;
@@ -46,8 +45,17 @@ use crate::identity;
 use crate::logging::{self, Format};
 use lifecycle::{Supervisor, run_node};
 
+/// What the operator has allowed a node for this start.
+#[derive(Clone, Copy, Debug)]
+pub struct Consent {
+    /// `--accept-copy`.
+    pub accept_copy: bool,
+    /// `--offline-upgrade`.
+    pub offline_upgrade: bool,
+}
+
 /// Runs the server that the file describes, until a signal or a failure. `log_format` overrides the file's.
-pub fn run(path: &Path, log_format: Option<Format>, accept_copy: bool) -> Result<(), Failure> {
+pub fn run(path: &Path, log_format: Option<Format>, consent: Consent) -> Result<(), Failure> {
     log_format.map(logging::begin).transpose()?;
     if let Some((role, format)) = await_names(|| roles::read(path))? {
         logging::begin(log_format.unwrap_or(format))?;
@@ -55,7 +63,10 @@ pub fn run(path: &Path, log_format: Option<Format>, accept_copy: bool) -> Result
     }
     let mut file = await_names(|| config::read(path))?;
     logging::begin(log_format.unwrap_or(file.log_format))?;
-    file.node.accept_copy = accept_copy;
+    if !consent.offline_upgrade {
+        cluster_node::check_version(&file.node)?;
+    }
+    file.node.accept_copy = consent.accept_copy;
     file.node.recalls_clock = true;
     file.node.encryption = file.encryption.load(&file.node.data_dirs())?;
     if let Some(problem) = ports::overlap(&ports::of_node(&file.node, &file.colocated)) {

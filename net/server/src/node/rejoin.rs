@@ -25,7 +25,6 @@ use forebay_net::admin::{AdminCommand, NodeDescription};
 use forebay_net::locator::may_replace;
 use forebay_net::replication::{Topology, TopologyNode};
 
-use super::compat::OwnAddress;
 use crate::address;
 use crate::admin_client::{KeptConnection, ask, describe, join, node_of, try_ask};
 use crate::exit::Failure;
@@ -45,11 +44,9 @@ impl Rejoin {
     pub(crate) fn start(own: SocketAddr) -> Rejoin {
         let ends = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&ends);
-        let is_named = !own.ip().is_unspecified();
         let own = address::local(own);
         background::spawn("rejoin", drop, move || {
-            let address = OwnAddress { is_named, has_warned: false };
-            let mut own_entry = OwnEntry { own, address, refused: None, az: None };
+            let mut own_entry = OwnEntry { own, refused: None, az: None };
             let mut connection = KeptConnection::default();
             while !seen.load(Ordering::Relaxed) {
                 // The next round retries after any failure.
@@ -74,7 +71,6 @@ impl Drop for Rejoin {
 /// Checks this node's own entry in the node list.
 struct OwnEntry {
     own: SocketAddr,
-    address: OwnAddress,
     /// The last logged rejection of its certificate or zone.
     refused: Option<String>,
     /// The zone that it was listed in at the last look.
@@ -114,9 +110,6 @@ impl OwnEntry {
                 leader,
                 TopologyNode { certified, az, ..listed.with_shards(now.peer.len()) },
             );
-        }
-        if !topology.has_locations() {
-            self.address.correct(self.own, listed, &now);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! starts, and once more when it serves, so that of two simultaneous starts at least one sees the other. It never
 //! checks later, because one mistaken recovery could then take a healthy cluster down.
 //!
-//! After `recover --replace`, the old cluster's nodes stop instead ([`succession`]), unless their release is too old.
+//! After `recover --replace`, the old cluster's nodes stop instead ([`succession`]).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,7 +14,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use forebay_core::identity::ClusterId;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::NodeDescription;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::replication::{Topology, TopologyNode};
@@ -90,7 +89,7 @@ impl Check {
                 );
                 return Err(Failure::new(Exit::Usage, message));
             }
-            if !own.supersedes(id) || node.knows < ClusterVersion::IDENTITY {
+            if !own.supersedes(id) {
                 lists.push((address, list));
             }
         }
@@ -178,7 +177,7 @@ mod tests {
         let nodes = nodes.iter().map(node).collect();
         Topology {
             cluster_id: [id; 16],
-            version: ClusterVersion::NEWEST,
+            version: forebay_core::version::ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
             lineage: Default::default(),

@@ -13,7 +13,6 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
 use forebay_net::client::availability::lock;
 use forebay_net::replication::Topology;
@@ -122,8 +121,7 @@ fn take_node(list: &Topology, (place, shards): Source<'_>, census: &Mutex<Census
     for (Peer(shard), address) in list.peers_of(place).zip(shards) {
         match ask(*address, &AdminCommand::Groups) {
             Ok(AdminAnswer::Groups(replicas)) => {
-                let is_blocked = list.version >= ClusterVersion::SHARED_ZONES
-                    && replicas.iter().any(|it| it.group == 0 && it.lease)
+                let is_blocked = replicas.iter().any(|it| it.group == 0 && it.lease)
                     && matches!(
                         ask(*address, &AdminCommand::Moves),
                         Ok(AdminAnswer::Moves(moves)) if moves.rebuilds_blocked_by.is_some()

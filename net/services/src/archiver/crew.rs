@@ -118,9 +118,7 @@ impl Coordinator {
                 };
                 let now = runtime.elapsed();
                 if now >= *since.get_or_insert(now) + patience {
-                    let cause = reply
-                        .cause
-                        .unwrap_or_else(|| forebay_archive::compat::object_fault(&message));
+                    let cause = reply.cause.unwrap_or(ObjectFault::None);
                     return Err(Error::Task(fault, message, cause));
                 }
             }

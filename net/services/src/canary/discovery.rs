@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_client::availability::{CANARY_TABLE, History, Outcome, lock};
+use forebay_client::availability::{CANARY_TABLE, History, lock};
 use forebay_client::guard::SharedGuard;
 use forebay_client::{Client, ClientConfig, ClientError, ErrorCode, KeySchema, KeyType, Table};
 use forebay_core::table::{RANGES_MAX, TableStatus};
@@ -56,7 +56,7 @@ pub(super) struct Discovery {
 }
 
 fn of_client(error: ClientError) -> Problem {
-    (error.to_string(), Some(Outcome::of_error(&error)).filter(|outcome| outcome.is_failure()))
+    (error.to_string(), Some(error.outcome()).filter(|outcome| outcome.is_failure()))
 }
 
 impl Discovery {

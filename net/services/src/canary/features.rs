@@ -43,7 +43,7 @@ pub(super) async fn run(shared: &Shared) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let plan = lock(&shared.state).plan.clone().filter(|it| it.survey.hides_features_table);
+        let plan = lock(&shared.state).plan.clone();
         let period = (unix_seconds() / INTERVAL.as_secs()) as usize;
         let is_due = !has_probed || skipped > 0 || lock(&shared.state).is_troubled();
         let plan = plan.filter(|it| is_due || it.share.in_cluster.owns(0, period));

@@ -104,7 +104,7 @@ impl From<ClientError> for Fault {
             ClientError::Connect { source, .. } => source.kind() == ErrorKind::ConnectionRefused,
             _ => false,
         };
-        Fault { outcome: Outcome::of_error(&error), message: error.to_string(), is_refused }
+        Fault { outcome: error.outcome(), message: error.to_string(), is_refused }
     }
 }
 

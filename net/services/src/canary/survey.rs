@@ -35,8 +35,6 @@ pub struct Survey {
     pub first: usize,
     /// The shard that leads the system group, if one is known.
     pub system_leader: Option<SocketAddr>,
-    /// Every node treats the canaries' second table as internal. Older releases would list and archive it.
-    pub hides_features_table: bool,
 }
 
 impl Survey {

@@ -1,13 +1,11 @@
 //! Decides when a replica that is being removed can go (**Rule (region drain)**). It does no I/O.
 //!
-//! The leaving region decides by itself, from its partitions' cursors. A region before cluster version 13 neither
-//! decides nor stops its writes, so its peers wait for the writes that it had when they first looked. If no replica
-//! stays, all go together, when each has the others' writes.
+//! The leaving region decides by itself, from its partitions' cursors. If no replica stays, all go together, when each
+//! has the others' writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use forebay_core::changes::{Place, QueueStatus};
 use forebay_core::planted::{self, Bug};
 
 use super::round::{Peer, Round, cursors};
@@ -27,23 +25,18 @@ pub(super) enum End {
 pub(super) struct Drains {
     /// By table: since when a forced removal has found it unreachable.
     unreachable_since: BTreeMap<u64, Duration>,
-    /// By table and group, for regions before cluster version 13: the time of the last write to wait for.
-    marks: BTreeMap<(u64, u64), u64>,
 }
 
-/// Whether the replicas that stay are intact, and have what `suffices` from partitions that cover all keys.
-fn is_drained(
-    round: &Round<'_>,
-    (region, partitions): (&str, &[Partition]),
-    suffices: impl Fn(&Partition, &QueueStatus, Place) -> bool,
-) -> bool {
+/// Whether the replicas that stay are intact, and have the last writes of partitions that cover all keys.
+fn is_drained(round: &Round<'_>, region: &str, partitions: &[Partition]) -> bool {
     let Some(targets) = round.replicas.drain_targets(region) else { return false };
     let own = round.replicas.greeting();
     targets.into_iter().all(|target| {
         let has_sent = |it: &&Partition| {
             let cursor = cursors(it, &round.replicas.regions).and_then(|it| it.get(&target));
             let delivered = cursor.filter(|it| it.copy_after.is_none()).and_then(|it| it.delivered);
-            it.status.as_ref().zip(delivered).is_some_and(|(status, at)| suffices(it, status, at))
+            let last = it.status.as_ref().and_then(|it| it.final_position);
+            last.zip(delivered).is_some_and(|(last, at)| last <= at.position)
         };
         let mut greetings = round.peers.iter().flat_map(|it| &it.greeting).chain([&own]);
         greetings.any(|it| it.table == target && !it.is_resyncing())
@@ -62,7 +55,6 @@ impl Drains {
     ) -> Option<(&'a str, End)> {
         let (regions, safeguards) = (&round.replicas.regions, round.replicas.safeguards.as_ref()?);
         let is_leaving = |table: u64| safeguards.leaving.contains(&table);
-        self.marks.retain(|(table, _), _| is_leaving(*table));
         let mut gives_up = |table: u64, is_reachable: bool| {
             if is_reachable || !safeguards.forced.contains(&table) {
                 self.unreachable_since.remove(&table);
@@ -75,36 +67,17 @@ impl Drains {
         if is_leaving(regions.table) && round.peers.iter().all(is_lost) {
             return Some((&regions.region, End::GivenUp));
         }
-        let is_last = |_: &Partition, status: &QueueStatus, delivered: Place| {
-            status.final_position.is_some_and(|it| it <= delivered.position)
-        };
         let none_stays =
             regions.is_leaving && regions.peers().all(|(_, it)| round.replicas.is_leaving(it));
         let mut drained_peers = 0;
-        for Peer { region, greeting, is_gone, partitions, .. } in &round.peers {
+        for Peer { region, is_gone, partitions, .. } in &round.peers {
             let Some(table) = regions.members[*region].table else { continue };
             if *is_gone && (is_leaving(table) || is_leaving(regions.table))
                 || gives_up(table, cover_all(partitions))
             {
                 return Some((region, End::GivenUp));
             }
-            if is_leaving(table) && greeting.as_ref().is_some_and(|it| it.safeguards.is_none()) {
-                for (it, status) in
-                    partitions.iter().filter_map(|it| Some((it, it.status.as_ref()?)))
-                {
-                    // A deposed leader's last write may never be chosen.
-                    let mark = self.marks.entry((table, it.group)).or_insert(u64::MAX);
-                    *mark = status.changed_micros.min(*mark);
-                }
-                if is_drained(round, (region, partitions), |it, _, delivered| {
-                    delivered.time_micros >= self.marks[&(table, it.group)]
-                }) {
-                    if !none_stays {
-                        return Some((region, End::Drained));
-                    }
-                    drained_peers += 1;
-                }
-            } else if none_stays && is_drained(round, (region, partitions), is_last) {
+            if none_stays && is_drained(round, region, partitions) {
                 drained_peers += 1;
             }
         }
@@ -116,7 +89,7 @@ impl Drains {
         }
         let is_done = regions.is_leaving
             && (!none_stays || drained_peers == round.peers.len())
-            && is_drained(round, (&regions.region, &round.own), is_last);
+            && is_drained(round, &regions.region, &round.own);
         is_done
             .then_some((&regions.region, if none_stays { End::AllDrained } else { End::Drained }))
     }
@@ -192,19 +165,6 @@ mod tests {
             assert_eq!(end, is_forced.then_some((region, End::GivenUp)));
             round.peers[0].is_gone = true;
             assert_eq!(drains.next_end(&round, TIMEOUT * 2, TIMEOUT), Some((region, End::GivenUp)));
-        }
-    }
-
-    #[test]
-    fn a_region_of_an_older_release_goes_when_its_earlier_writes_have_arrived() {
-        let (replicas, mut drains) = (removing(2, true), Drains::default());
-        let mut round = round(&replicas);
-        for (changed, time_micros, end) in [(5, 4, None), (9, 5, Some(("2", End::Drained)))] {
-            let status = round.peers[0].partitions[0].status.as_mut().unwrap();
-            status.changed_micros = changed;
-            status.state.cursors.get_mut(&1).unwrap().delivered =
-                Some(Place { time_micros, ..Place::default() });
-            assert_eq!(drains.next_end(&round, TIMEOUT, TIMEOUT), end);
         }
     }
 }

@@ -52,8 +52,6 @@ const CLIENT_AGE_MAX: Duration = Duration::from_secs(86_400);
 pub(crate) struct Remotes {
     /// Each with the time of its creation.
     clients: RefCell<BTreeMap<String, (Rc<Client>, Duration)>>,
-    /// The peers' tables whose nodes could not decode a request for sums, and when.
-    without_sums: RefCell<BTreeMap<u64, Duration>>,
 }
 
 impl Remotes {

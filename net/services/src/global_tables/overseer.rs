@@ -534,9 +534,7 @@ impl<'a> Overseer<'a> {
             Some(Order { pass, table, table_name, target_name, is_region: true, up_to_micros })
         };
         let changes = self.remember(table, |it| it.changes);
-        let found =
-            run_pass(client, &self.remotes, vec![table], &order, self.options.check_interval)
-                .await?;
+        let found = run_pass(client, vec![table], &order, self.options.check_interval).await?;
         let own = client.survey(&[table], |found| cover_all(found)).await;
         let its = remote.survey(&[pass.target], |found| cover_all(found)).await;
         // Nor must this pass answer a request that has arrived since it began, unless the catalog has yet to show it.

@@ -1,10 +1,8 @@
 //! Compares rows with another region's by the sums of their digests, so that equal rows do not cross the link.
 
-use std::time::Duration;
-
 use forebay_core::digest::Digest;
 use forebay_core::global::Versioned;
-use forebay_core::message::{ErrorCause, GlobalRequest, HasCause};
+use forebay_core::message::GlobalRequest;
 
 use super::{Remotes, global};
 use crate::runtime::client::{Client, Result, Rows, Walk};
@@ -13,12 +11,10 @@ use crate::runtime::client::{Client, Result, Rows, Walk};
 const RANGE_ROWS: usize = 64;
 /// A peer that needs more slices for the keys of one slice here has other rows.
 const SLICES_MAX: usize = 6;
-/// How long a region of an earlier release is not asked for sums again.
-const UPGRADE_PAUSE: Duration = Duration::from_secs(600);
 
 impl Remotes {
     /// The peer's sum for each of the adjacent ranges that begin at `first` and have these last keys. None if the peer
-    /// runs an earlier release, or has far more rows there.
+    /// has far more rows there.
     /// During a split a row may count twice, which only makes its range seem to differ.
     pub(super) async fn sums(
         &self,
@@ -26,11 +22,6 @@ impl Remotes {
         first: &[u8],
         ends: &[Vec<u8>],
     ) -> Result<Option<Vec<Digest>>> {
-        let now = remote.runtime.elapsed();
-        self.without_sums.borrow_mut().retain(|_, since| now < *since + UPGRADE_PAUSE);
-        if self.without_sums.borrow().contains_key(&peer) {
-            return Ok(None);
-        }
         let (mut sums, mut next) =
             (vec![Digest::EMPTY; ends.len()], Some(Walk::starting_at(first)));
         let mut slices = 0..SLICES_MAX;
@@ -40,13 +31,7 @@ impl Remotes {
             }
             let request = |after| global(GlobalRequest::Sums { after, ends: ends.to_vec() });
             let reply;
-            (reply, _, next) = match remote.walk(peer, walk, request).await {
-                Err(error) if error.cause() == ErrorCause::Undecodable => {
-                    self.without_sums.borrow_mut().insert(peer, now);
-                    return Ok(None);
-                }
-                walked => walked?,
-            };
+            (reply, _, next) = remote.walk(peer, walk, request).await?;
             for (sum, bytes) in sums.iter_mut().zip(reply.records) {
                 *sum += Digest(bytes.try_into().map_or(1, u128::from_le_bytes));
             }
@@ -119,7 +104,7 @@ mod tests {
         other[70].1.push(0);
         other.remove(64);
         assert_eq!(sent_to(&other), (vec![own[64].clone(), own[70].clone()], 4 + 3 + 64));
-        let to_older_release = lacking(own.clone(), async |_| Ok(None));
-        assert_eq!(to_older_release.now_or_never().unwrap(), Ok(own));
+        let without_sums = lacking(own.clone(), async |_| Ok(None));
+        assert_eq!(without_sums.now_or_never().unwrap(), Ok(own));
     }
 }

@@ -64,7 +64,6 @@ mod tests {
     use forebay_core::table::{KeySchema, KeyType, Projected, Stream, StreamView};
 
     use super::*;
-    use crate::streams::rows::of_stream;
 
     const KEY: &[u8] = b"hashhash\x00\x01k";
 
@@ -98,26 +97,15 @@ mod tests {
         ChangeLog { phase: QueuePhase::Running(Box::new(queue)), ..ChangeLog::default() }
     }
 
-    /// The rows of each index and of the stream, and the size of the record.
-    fn rows(
-        log: &ChangeLog,
-        [stored, item]: [Option<&[u8]>; 2],
-        may_reduce: bool,
-    ) -> (Vec<Rows>, usize) {
+    /// The rows of each index, and the size of the record.
+    fn rows(log: &ChangeLog, [stored, item]: [Option<&[u8]>; 2]) -> (Vec<Rows>, usize) {
         let (write, cause, to) = (Write { key: KEY, item }, Cause::Client, &mut Default::default());
-        let input = LeaderWrite {
-            write,
-            stored,
-            cause,
-            now_micros: 1,
-            stamp: None,
-            may_share: false,
-            may_reduce,
-        };
+        let input =
+            LeaderWrite { write, stored, cause, now_micros: 1, stamp: None, may_share: false };
         let record = Record::parse(log.record_of(input, to).unwrap().bytes()).unwrap();
         let config = log.base().unwrap();
         let rows = config.indexes.iter().map(|it| of_changes(config, it, &[record]));
-        (rows.chain([of_stream(&config.hash_seed, 1, &[record])]).collect(), record.bytes().len())
+        (rows.collect(), record.bytes().len())
     }
 
     /// A transaction commits such an item if the index was added after its prepare.
@@ -127,7 +115,7 @@ mod tests {
         let [fit, unfit] =
             [item().with("a", "x"), item().with("a", 1)].map(|it| it.to_bytes().unwrap());
         let payloads = |old: Option<&[u8]>, new: &[u8]| -> Vec<Vec<u8>> {
-            let (rows, _) = rows(&log, [old, Some(new)], true);
+            let (rows, _) = rows(&log, [old, Some(new)]);
             rows[0].iter().map(|(_, row)| Row::parse(row).unwrap().payload.to_vec()).collect()
         };
         assert!(payloads(None, &unfit).is_empty());
@@ -138,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reduced_old_image_gives_every_consumer_the_same_rows_as_the_entire_one() {
+    fn a_reduced_old_image_gives_every_index_the_same_rows_as_the_entire_one() {
         let values = ["x".into(), "y".repeat(99).into(), Value::from(1)];
         let mut items = vec![Item::new().with("id", "k")];
         for (name, count) in [("a", 3), ("b", 2), ("c", 2), ("z", 2)] {
@@ -147,12 +135,13 @@ mod tests {
             }
         }
         let images = Vec::from_iter(items.iter().map(|it| it.to_bytes().ok()).chain([None]));
-        for (view, index_count) in StreamView::ALL.into_iter().zip([0, 5, 1, 1]) {
-            let (log, mut saved_bytes) = (change_log(view, index_count), 0);
+        for (view, index_count) in StreamView::ALL.into_iter().zip([1, 5, 1, 1]) {
+            let logs = [StreamView::NewAndOldImages, view].map(|it| change_log(it, index_count));
+            let mut saved_bytes = 0;
             for old in &images {
                 for new in images.iter().filter(|it| *it != old) {
                     let change = [old.as_deref(), new.as_deref()];
-                    let [entire, reduced] = [false, true].map(|it| rows(&log, change, it));
+                    let [entire, reduced] = logs.each_ref().map(|it| rows(it, change));
                     assert_eq!(entire.0, reduced.0, "{view:?}: {change:?}");
                     saved_bytes += entire.1.checked_sub(reduced.1).expect("no record grows");
                 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use forebay_archive::{LocalBoxFuture, Runtime, Scratch};
 use forebay_core::message::{
     ChangeReply, ChangeRequest, ErrorCause, ErrorCode, ErrorReply, Kind, PartitionQueue,
-    PartitionRequest, compat,
+    PartitionRequest,
 };
 use futures_util::FutureExt;
 
@@ -109,8 +109,7 @@ fn ports(world: &World) -> Vec<u16> {
 fn decoded(code: ErrorCode, retry_after_micros: u64, message: &str) -> CallError {
     let reply = ErrorReply { code: code as u16, retry_after_micros, message, item: None };
     let payload = rkyv::to_bytes::<rkyv::rancor::Failure>(&reply).unwrap();
-    let cause = compat::cause_of(reply.code, message);
-    Reply::decode(shard(1), (Kind::ErrorReply as u16, &payload), cause).unwrap_err()
+    Reply::decode(shard(1), (Kind::ErrorReply as u16, &payload), Default::default()).unwrap_err()
 }
 
 fn redirect(port: u16) -> CallError {

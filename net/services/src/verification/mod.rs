@@ -13,7 +13,6 @@
 //!
 //! `indexes` and `global_tables` decide when a verification is due, and compare the rows.
 
-mod compat;
 pub(crate) mod ranges;
 
 use std::collections::BTreeMap;
@@ -49,7 +48,6 @@ async fn ask(
 /// Has every partition of `tables` compared. It fails only when `order` has none any more.
 pub(crate) async fn run_pass(
     client: &Client,
-    comparer: &impl ranges::Comparer,
     mut tables: Vec<u64>,
     order: &dyn Fn() -> Option<Order>,
     check_interval: Duration,
@@ -61,10 +59,7 @@ pub(crate) async fn run_pass(
         if order_now.is_region && partition.regions()?.copy != order_now.pass.revision {
             return None;
         }
-        let findings = match partition.status.as_ref()?.checks {
-            Some(_) => ask(client, &partition, CheckRequest::Order(order_now)).await.ok()?.0?,
-            None => compat::compare_here(client, &partition, comparer, order).await.ok()?,
-        };
+        let findings = ask(client, &partition, CheckRequest::Order(order_now)).await.ok()?.0?;
         findings.next.is_none().then_some(((partition.table, partition.first), findings))
     };
     loop {

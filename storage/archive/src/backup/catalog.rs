@@ -155,8 +155,8 @@ impl Backups<'_> {
         Ok(sums)
     }
 
-    /// Brings the entries in line with the manifests, and returns the number of backups. `stays_whole` says that
-    /// every node enters its new backups, as from cluster version 16 on.
+    /// Brings the entries in line with the manifests, and returns the number of backups. `stays_whole` says that every
+    /// node enters its new backups.
     pub async fn update_catalog(self, stays_whole: bool) -> Result<usize, Error> {
         let (names, states) = (self.entries("", "", usize::MAX).await?, self.states().await?);
         // An entry with a size sorts last, and so counts.

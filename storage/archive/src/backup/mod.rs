@@ -108,7 +108,7 @@ impl Backup {
         path(self.table.key.cluster, &self.id, state)
     }
 
-    /// Makes a backup restorable as the state of a marked time (**Rule (pins)**). Since cluster version 15.
+    /// Makes a backup restorable as the state of a marked time (**Rule (pins)**).
     pub async fn pin(&self, archive: &Archive, recipe: &Recipe) -> Result<Backup, Error> {
         archive.pin(recipe.table.cluster, &Owner::Backup(self.id.clone()), recipe).await?;
         let path = format!("{}/recipe-{}", self.folder(), recipe.time_micros);

@@ -48,7 +48,7 @@ pub struct Index {
     body_bytes: BTreeMap<u64, u64>,
     /// The errors of corrupt segments and manifests.
     pub(crate) corrupt: Vec<(Name, String)>,
-    /// By time. Since cluster version 16.
+    /// By time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) recoveries: Vec<Recovery>,
     /// The times of the recoveries that the index knew at its last listing of segments.
@@ -68,7 +68,7 @@ impl Archive {
         bytes >= self.limits.chunk_bytes as u64 / 16
     }
 
-    /// Stores a segment's outline, if the segment is large. Since cluster version 15.
+    /// Stores a segment's outline, if the segment is large.
     pub async fn put_outline(&self, table: TableKey, name: Name, body: &[u8]) -> Result<(), Error> {
         let (body_bytes, mut index) = (body.len() as u64, Index::default());
         if self.deserves_outline(body_bytes) {

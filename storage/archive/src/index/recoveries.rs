@@ -54,8 +54,7 @@ pub(crate) struct Recovery {
 }
 
 impl Archive {
-    /// Records that from `recovered_micros` on, only runs that name this recovery or a later one have these keys. Since
-    /// cluster version 16.
+    /// Records that from `recovered_micros` on, only runs that name this recovery or a later one have these keys.
     ///
     /// With `doubted_micros`, the earlier runs end at that time already, because they may lack a transaction's commit.
     pub async fn put_recovery(

@@ -5,7 +5,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, EntryKind, MemberId};
 use forebay_core::time::Nanos;
 
-use super::{BlockingDisk, OpenError, compat};
+use super::{BlockingDisk, OpenError, migrate};
 use crate::block::DiskOp;
 use crate::log::{AppendError, LogFailed, RecordHeader, RecordKind, opening_block};
 use crate::store::checkpoint::first_blocks;
@@ -70,7 +70,7 @@ impl Store {
         mut now: Nanos,
     ) -> Result<(), OpenError> {
         let sole = |id| Configuration::bootstrap(&[(id, peer, az)], 1).expect("it keeps state");
-        let mut last = compat::upgrade_memberless(self, member, sole, disk, &mut now)?;
+        let mut last = migrate::upgrade_memberless(self, member, sole, disk, &mut now)?;
         let stands_elsewhere = |(group, state): (GroupOrdinal, &GroupState)| {
             let member = state.member.as_ref().filter(|member| member.is_sole())?;
             let known = member.newest_configuration()?.configuration;

@@ -1,8 +1,7 @@
 //! The cutting of a byte stream into frames. Input: how it arrives (1 byte), then the stream.
 
 use forebay_core::message::{
-    DescribeNodeRequest, Encoding, Envelope, ErrorDetail, ErrorReply, GetReply, Kind, PageBudget,
-    Tag,
+    DescribeNodeRequest, Envelope, ErrorDetail, ErrorReply, GetReply, Kind, PageBudget, Tag,
 };
 use forebay_net::frame::{self, FRAME_ALIGN, FrameError, HEADER_BYTES, Inbox, PROTOCOL_VERSION};
 use forebay_net::machine::SendBuf;
@@ -56,7 +55,7 @@ fn encode(frame: &frame::Frame<'_>, original: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An envelope that opens, from either encoding, survives being passed on as fields.
+/// An envelope that opens survives being passed on as fields.
 fn check_envelope(arrival: &frame::Arrival<'_>) {
     let Some((frame, mut envelope)) = arrival.open() else { return };
     // An empty name is no name.
@@ -139,13 +138,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
         index_units: Some(b"[]"),
         ..Envelope::of_error(detail)
     };
-    for encoding in [Encoding::Released, Encoding::Fields] {
-        for (kind, envelope) in [(Kind::Scan, &request), (Kind::WriteReply, &reply)] {
-            let header = frame::Header { kind: kind as u16, version: 1, correlation: 8 };
-            frame::append_payload(&mut stream, encoding, header, envelope, |out| {
-                out.extend_from_slice(b"archive")
-            });
-        }
+    for (kind, envelope) in [(Kind::Scan, &request), (Kind::WriteReply, &reply)] {
+        let header = frame::Header { kind: kind as u16, version: 1, correlation: 8 };
+        frame::append_payload(&mut stream, header, envelope, |out| {
+            out.extend_from_slice(b"archive")
+        });
     }
     let cut = [&[3], &stream[..stream.len() - 9]].concat();
     vec![[&[0], &stream[..one]].concat(), [&[1], &stream[..]].concat(), cut]

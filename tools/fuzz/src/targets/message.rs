@@ -2,9 +2,7 @@
 //! for the version of reads that need not be strong, plus 64 for the one whose answer says what was consumed), then
 //! the payload.
 
-use forebay_core::admission::{
-    Admission, Capacity, Caps, Grant, GrantServer, Operation, Report, Units,
-};
+use forebay_core::admission::{Admission, Capacity, Caps, Grant, GrantServer, Operation, Report};
 use forebay_core::expression::{
     ArchivedCondition, ArchivedProjection, ArchivedSortKeyCondition, ArchivedUpdate, Comparison,
     Condition, ConditionExpression, Operand, Path, Projection, SetValue, SortKeyCondition, Update,
@@ -14,7 +12,6 @@ use forebay_core::ids::TableId;
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::liveness::Peer;
-use forebay_core::message::compat;
 use forebay_core::message::transact::{ArchivedTransactReply, ArchivedTransactRequest};
 use forebay_core::message::*;
 use forebay_core::routing::{PartitionRecord, RouteMap};
@@ -439,10 +436,10 @@ pub(super) fn requests(table: u64, key: &[u8], item: &[u8], encoded_key: &[u8]) 
     let mut frames = Vec::new();
     let mut correlation = 0;
     macro_rules! add {
-        ($append:ident: $($message:expr),* $(,)?) => {$({
+        ($($message:expr),* $(,)?) => {$({
             let mut out = SendBuf::new();
             correlation += 1;
-            frame::$append(&mut out, correlation, &$message);
+            frame::append(&mut out, correlation, &$message);
             frames.push(out);
         })*};
     }
@@ -461,16 +458,12 @@ pub(super) fn requests(table: u64, key: &[u8], item: &[u8], encoded_key: &[u8]) 
     };
     let operation = |delete, bytes| BatchOperation { delete, bytes };
     add!(
-        append_asking:
         eventual(GetRequest { table, epoch, key, projection: None, consistent: false }),
         BatchWriteRequest {
             table,
             epoch,
             operations: vec![operation(false, item), operation(true, key)],
         },
-    );
-    add!(
-        append:
         PutRequest {
             table,
             epoch,
@@ -596,9 +589,6 @@ fn replies() -> Vec<SendBuf> {
             frames.push(out);
         })*};
     }
-    let mut out = SendBuf::new();
-    frame::append_consumed(&mut out, 1, &GetReply { item: Some(&item) }, Units { halves: 3 });
-    frames.push(out);
     add!(
         WriteReply { attributes: Some(&item) },
         GetReply { item: Some(&item) },
@@ -678,11 +668,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
             let frame = frame::split(bytes).ok().flatten().expect("a good frame");
             let place = Kind::ALL.iter().position(|kind| *kind as u16 == frame.kind);
             let place = place.expect("a known kind") as u8;
-            let (layout, payload, _) =
-                compat::read(frame.kind, frame.message_version, 0, frame.payload)
-                    .expect("a good form");
-            let wrapped = if layout == EVENTUAL_VERSION { EVENTUAL } else { 0 };
-            [&[place | wrapped], payload].concat()
+            let wrapped = if frame.message_version == EVENTUAL_VERSION { EVENTUAL } else { 0 };
+            [&[place | wrapped], frame.payload].concat()
         })
         .collect()
 }

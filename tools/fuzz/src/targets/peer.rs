@@ -130,7 +130,7 @@ fn identity(peer: u32) -> Identity {
         az: peer as u16,
         incarnation: 1,
         authentication: Authentication::Dev,
-        version: ClusterVersion::FIRST,
+        version: ClusterVersion::OLDEST,
     }
 }
 

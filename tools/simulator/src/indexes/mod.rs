@@ -379,8 +379,9 @@ impl World {
         shared.table = self.work.table.as_ref().map(TableDescription::record);
         shared.has_faults = self.now < self.healed_at;
         shared.are_pumps_late = self.now < indexing.pumps_from;
-        shared.are_pumps_stalled =
-            self.upgrade.as_ref().is_some_and(|it| it.stalls_indexers(self.now));
+        let half = self.options.nanos / 2;
+        shared.are_pumps_stalled = self.options.backlogs
+            && (half.saturating_sub(3 * SECOND)..half + SECOND).contains(&self.now);
         shared.is_forged = self.agreement.expects_differences();
         shared.keeps_tombstones = step_together(&self.options);
     }

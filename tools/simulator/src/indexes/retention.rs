@@ -13,7 +13,7 @@ use super::auditor::{Auditor, RETRY, TIMEOUT};
 use super::compare::Rows;
 use super::sessions;
 
-/// Tries to set the retention until `until_micros`; a cluster before version 14 rejects it. It never ends.
+/// Tries to set the retention until `until_micros`. It never ends.
 pub(super) async fn shorten(auditor: Auditor, until_micros: u64) {
     while auditor.0.now_micros() < until_micros && try_shorten(&auditor).await.is_none() {
         auditor.0.sleep(5 * RETRY).await;

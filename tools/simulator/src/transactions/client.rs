@@ -267,7 +267,7 @@ impl Client {
         let id = self.begin(&mut writes);
         let may_share = {
             let shared = self.shared();
-            shared.shares_tokens && shared.has_retries && writes.len() > 1
+            shared.has_claims && shared.has_retries && writes.len() > 1
         };
         if !may_share || !self.one_in(5) {
             return self.complete(id, None, &writes).await;

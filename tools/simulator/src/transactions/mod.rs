@@ -105,9 +105,7 @@ struct Shared {
     has_faults: bool,
     has_retries: bool,
     has_claims: bool,
-    /// Different transactions use one token, which only a cluster with claims detects.
-    shares_tokens: bool,
-    /// Requests have principals, which needs cluster version 17 from the start.
+    /// Requests have principals.
     has_principals: bool,
     is_stopping: bool,
     /// One attempt in five loses all its Commits.
@@ -203,14 +201,11 @@ impl Transacting {
             false => (2 * timeout_micros, from..from + LOSS_NANOS),
         };
         let has_claims = !options.seed.is_multiple_of(4);
-        let shares_tokens = has_claims && !crate::upgrade::starts_at_version_12(options);
-        let has_principals =
-            matches!(options.seed % 8, 5 | 6) && crate::upgrade::Upgrade::draw(options).is_none();
+        let has_principals = matches!(options.seed % 8, 5 | 6);
         let shared = Shared {
             round_trip_nanos,
             has_retries,
             has_claims,
-            shares_tokens,
             has_principals,
             ..Shared::default()
         };

@@ -39,21 +39,12 @@ pub(super) fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&To
     node.topology.as_ref().ok_or_else(none)
 }
 
-/// The error for a command that the system group's leader must not receive, because its binary is older.
-fn old_leader(cluster: SocketAddr, leader: SocketAddr, command: &AdminCommand) -> Failure {
-    let advice = match command {
-        AdminCommand::FinishUpgrade | AdminCommand::Leadership(_) => format!(
-            "Upgrade the nodes that `forebay admin nodes` shows with a version below {}",
-            ClusterVersion::NEWEST
-        ),
-        _ => format!(
-            "Upgrade that node, or transfer leadership to an upgraded one (`forebay admin \
-             move-leader --node {cluster} --group 0 --to SHARD`)"
-        ),
-    };
+/// The error for an upgrade whose leader would not activate this binary's newest version.
+fn old_leader(leader: SocketAddr) -> Failure {
     let message = format!(
-        "{leader} leads the system group, and runs an older binary; nothing was changed. {advice}, \
-         and repeat this command"
+        "{leader} leads the system group, and runs an older binary; nothing was changed. Upgrade the nodes that \
+         `forebay admin nodes` shows with a version below {}, and repeat this command",
+        ClusterVersion::NEWEST
     );
     Failure::new(Exit::Usage, message)
 }
@@ -76,8 +67,10 @@ pub(super) fn request_change(
                 if is_done(list) {
                     return Ok((list.clone(), begun));
                 }
-                if found.knows < ClusterVersion::NEWEST {
-                    return Err(old_leader(cluster, leader, command));
+                if matches!(command, AdminCommand::FinishUpgrade)
+                    && found.knows < ClusterVersion::NEWEST
+                {
+                    return Err(old_leader(leader));
                 }
                 match try_ask(leader, command) {
                     Ok(AdminAnswer::Accepted) => {

@@ -15,10 +15,8 @@ use std::time::{Duration, Instant};
 
 use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, DrainStatus, MovesStatus};
 use forebay_net::replication::{Topology, TopologyNode};
-use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
 use forebay_server::admin_client::{Cluster, ask_all, describe, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
@@ -69,11 +67,6 @@ fn cluster_of(name: &str) -> Result<(Cluster, Topology), Failure> {
     Ok((Cluster::around(address, Some(&list)), list))
 }
 
-fn require_moves(list: &Topology) -> Result<(), Failure> {
-    let what = "draining and moving replicas require";
-    require(what, ClusterVersion::MOVES, list.version, FINISH_UPGRADE)
-}
-
 /// Starts a drain and shows its progress, or cancels it.
 pub(super) fn drain(
     name: &str,
@@ -82,7 +75,6 @@ pub(super) fn drain(
     cancel: bool,
 ) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, connection)?;
-    require_moves(&list)?;
     let node_id = find(&list, name)?;
     if let Some(keeps) = keeps {
         return drain_shards(&cluster, name, node_id, keeps);
@@ -277,8 +269,7 @@ impl Progress {
 
 /// Runs `admin moves`.
 pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
-    let (cluster, list) = cluster_of(name)?;
-    require_moves(&list)?;
+    let (cluster, _) = cluster_of(name)?;
     let mut moves = moves(&cluster)?;
     add_transfer_progress(&mut moves);
     if json {

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{ArchiveCommand, ArchiveState};
 use forebay_server::admin_client::{Cluster, describe, describe_any, resolve};
 use forebay_server::console;
@@ -18,11 +17,10 @@ pub(super) fn state(cluster: &Cluster) -> Result<ArchiveState, Failure> {
 /// Fails if a new node lacks the cluster's active key. A listed node may always correct its address.
 pub(super) fn check_joining(cluster: SocketAddr, address: SocketAddr) -> Result<(), Failure> {
     let node = describe_any(address)?;
-    let version = describe(cluster)?.topology.map(|it| it.version);
-    if node.topology.is_some() || version < Some(ClusterVersion::ENCRYPTION) {
+    if node.topology.is_some() || describe(cluster)?.topology.is_none() {
         return Ok(());
     }
-    let cluster = Cluster::requiring(cluster, "cluster keys", ClusterVersion::ENCRYPTION)?;
+    let cluster = Cluster::of(cluster)?;
     match state(&cluster)?.encryption.key {
         Some(key) if !node.cluster_keys.contains(&key) => Err(Failure::new(
             Exit::Usage,
@@ -37,7 +35,7 @@ pub(super) fn check_joining(cluster: SocketAddr, address: SocketAddr) -> Result<
 
 pub(super) fn show(node: &str, as_json: bool) -> Result<(), Failure> {
     let address = resolve(node)?;
-    let cluster = Cluster::requiring(address, "cluster keys", ClusterVersion::ENCRYPTION)?;
+    let cluster = Cluster::of(address)?;
     let (ArchiveState { encryption, reports, .. }, known) = (state(&cluster)?, describe(address)?);
     let nodes: Vec<_> = match &known.topology {
         Some(list) => {

@@ -14,7 +14,7 @@ pub(super) fn show(server: &str, json: bool) -> Result<(), Failure> {
         Affiliation::Unjoined => {
             "has no cluster yet; a node needs `forebay admin init` or `join`, and other servers log why"
         }
-        Affiliation::Anonymous => "does not identify its cluster; upgrade it first",
+        Affiliation::Anonymous => "runs a release older than 0.5.0; upgrade it first",
     };
     Err(Failure::new(Exit::Usage, format!("{server} {problem}")))
 }

@@ -237,16 +237,12 @@ fn fresh(
     let cluster_id = new_cluster_id()?;
     // A new cluster begins with the newest that all its nodes know.
     let version = nodes.iter().map(|node| node.knows).fold(ClusterVersion::NEWEST, Ord::min);
-    let lineage = match version >= ClusterVersion::IDENTITY {
-        true => Lineage::founding(
-            nodes.iter().find_map(|it| it.expects),
-            nodes.iter().find(|it| it.began_alone).map(|it| it.node_id),
-        ),
-        false => Lineage::default(),
-    };
+    let lineage = Lineage::founding(
+        nodes.iter().find_map(|it| it.expects),
+        nodes.iter().find(|it| it.began_alone).map(|it| it.node_id),
+    );
     let nodes = addresses.iter().zip(nodes).zip(names).map(|((address, node), name)| {
-        let host = host_name(name).filter(|_| version >= ClusterVersion::IDENTITY);
-        join::named(node_of(*address, node), host.as_deref(), node)
+        join::named(node_of(*address, node), host_name(name).as_deref(), node)
     });
     let nodes: Vec<TopologyNode> = nodes.collect();
     Ok(Topology {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use forebay_core::calendar;
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{
     AccessCommand, AccessKey, Entry, Grants, KeyInfo, RetryIds, Rights, check_key_name,
     check_pattern,
@@ -120,13 +119,9 @@ pub(super) fn pattern(text: &str) -> Result<String, String> {
 
 pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let node = resolve(connection.any_node())?;
-    let cluster = Cluster::requiring(node, "access keys", ClusterVersion::ACCESS_KEYS)?;
+    let cluster = Cluster::of(node)?;
     match &args.command {
         Command::Create { name, read, write, admin, policy, tag, import, retry_ids, json } => {
-            // An older leader would drop the setting.
-            if *retry_ids != RetryIds::Auto {
-                Cluster::requiring(node, "settings of keys", ClusterVersion::RETRY_IDS)?;
-            }
             let rights = Rights { read: read.clone(), write: write.clone(), admin: admin.clone() };
             let now = unix_seconds();
             let mut random = rand::rng();
@@ -167,7 +162,6 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
             console::print_listing(*json, &keys, || table(&keys));
         }
         Command::Set { key, retry_ids, tag, untag } => {
-            let cluster = Cluster::requiring(node, "settings of keys", ClusterVersion::RETRY_IDS)?;
             let KeyInfo { id, name, .. } = find(&cluster, key)?;
             if !tag.is_empty() || !untag.is_empty() {
                 let (to, add) = (

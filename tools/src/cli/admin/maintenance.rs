@@ -2,11 +2,9 @@
 
 use forebay_core::liveness::Peer;
 use forebay_core::size::duration;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, MaintenanceStatus, NodeDescription};
 use forebay_net::replication::Topology;
 use forebay_server::admin_client::ask;
-use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
 use forebay_server::console;
 use forebay_server::exit::Failure;
 
@@ -28,7 +26,6 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 /// node's maintenance.
 pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, connection)?;
-    require("maintenance requires", ClusterVersion::MAINTENANCE, list.version, FINISH_UPGRADE)?;
     cluster.submit(&AdminCommand::Maintenance { node_id: find(&list, name)?, seconds })?;
     console::print(&match seconds {
         0 => format!(
@@ -45,9 +42,7 @@ pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Res
 /// The nodes that are in maintenance. If the system group has no reachable leader, the result is empty instead of an
 /// error, because `admin nodes` must still work in that case.
 pub(super) fn announced(known: &NodeDescription, list: &Topology) -> Vec<MaintenanceStatus> {
-    let leader = known.system_leader.filter(|leader| {
-        list.version >= ClusterVersion::MAINTENANCE && !known.missed.contains(leader)
-    });
+    let leader = known.system_leader.filter(|leader| !known.missed.contains(leader));
     let address = leader.and_then(|leader| list.native(Peer(leader)));
     match address.map(|address| ask(address, &AdminCommand::Moves)) {
         Some(Ok(AdminAnswer::Moves(moves))) => moves.maintenance,

@@ -153,8 +153,8 @@ const SPLIT_EXAMPLES: &str = "Examples:
   forebay admin split --table shop --at ada        split before this partition key, in hash order
   forebay admin split --table visits --at ada 7    split within a partition key, after this item
 
-A split is transparent to clients and routers, and requires cluster version 5. The command waits for any replica
-replacement, membership change, checkpoint or other split that blocks it. If it times out, repeat it.";
+A split is transparent to clients and routers. The command waits for any replica replacement, membership change,
+checkpoint or other split that blocks it. If it times out, repeat it.";
 
 const REBUILD_EXAMPLES: &str = "Examples:
   forebay admin rebuild-index orders                        rebuild all of the table's indexes

@@ -259,7 +259,7 @@ mod tests {
         let mut nodes = vec![node(1), node(2), node(3)];
         (nodes[0].resize.keeps, nodes[2].resize.keeps) = (Some(1), Some(2));
         nodes[2].resize.is_drained = true;
-        let version = ClusterVersion::FIRST;
+        let version = ClusterVersion(ClusterVersion::NEWEST.0 - 1);
         let list = Topology {
             cluster_id: [9; 16],
             version,

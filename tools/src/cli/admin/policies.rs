@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{
     AccessAnswer, AccessCommand, AccessList, Caller, Directory, Entry, Follower, Grants, KeyInfo,
     PolicyKind, Resource, check_name, check_tag,
@@ -140,7 +139,7 @@ pub(super) fn tag(text: &str) -> Result<(String, String), String> {
 }
 
 pub(super) fn connect(connection: &Connection) -> Result<Cluster, Failure> {
-    Cluster::requiring(resolve(connection.any_node())?, "policies", ClusterVersion::POLICIES)
+    Cluster::of(resolve(connection.any_node())?)
 }
 
 /// Returns when the changes are durable, and routers have had time to learn of them.

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use forebay_core::calendar;
 use forebay_core::global::check_region_name;
 use forebay_core::identity::ClusterId;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{NodeDescription, Pairing, Pairings, RegionCommand, RegionTls};
 use forebay_net::client::IntoAddresses;
 use forebay_net::tls::{self, REGION_PREFIX, TlsFiles};
@@ -85,7 +84,7 @@ fn region_name(text: &str) -> Result<String, String> {
 
 pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let node = resolve(connection.any_node())?;
-    let cluster = Cluster::requiring(node, "regions", ClusterVersion::GLOBAL_TABLES)?;
+    let cluster = Cluster::of(node)?;
     let before = cluster.change_pairings(RegionCommand::List)?;
     let command = match &args.command {
         Command::Name { name } => RegionCommand::Name(name.clone()),
@@ -145,9 +144,6 @@ fn check(
     let mut members = local.topology.iter().flat_map(|list| &list.nodes);
     if remote.node_id == local.node_id || members.any(|it| it.node_id == remote.node_id) {
         return Err(usage("the addresses are this cluster's own"));
-    }
-    if remote.knows < ClusterVersion::GLOBAL_TABLES {
-        return Err(usage("the other region runs a release without global tables; upgrade it"));
     }
     Ok(region.nodes.cluster_id())
 }

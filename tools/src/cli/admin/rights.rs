@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::Rights;
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::rights::{Limit, RightsCommand, check_name};
@@ -97,7 +96,7 @@ fn has_certificate(directory: &Path, name: &str) -> bool {
 
 pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let node = resolve(connection.any_node())?;
-    let cluster = Cluster::requiring(node, "rights of certificates", ClusterVersion::AUDIT)?;
+    let cluster = Cluster::of(node)?;
     if describe(node)?.certified.is_none() {
         console::note(&format!("{node} does not use TLS, so its clients have all rights"));
     }

@@ -14,7 +14,6 @@ use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Keys, Remembered
 use forebay_core::keyring::KeyId;
 use forebay_core::message::{PartitionFeed, list_feeds};
 use forebay_core::plural::counted;
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ClusterArchive, NodeDescription,
 };
@@ -259,9 +258,8 @@ impl Live {
         args.connection.use_operator_certificate()?;
         let address = resolve(args.connection.any_node())?;
         let node = describe(address)?;
-        let active = node.topology.as_ref().map_or(node.knows, |topology| topology.version);
         let is_member = !node.clustered || node.topology.is_some();
-        let state = (is_member && active >= ClusterVersion::FEEDS).then(|| {
+        let state = is_member.then(|| {
             Cluster::around(address, node.topology.as_ref()).ask_archive(ArchiveCommand::Describe)
         });
         let state = state.transpose()?;

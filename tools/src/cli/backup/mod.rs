@@ -5,7 +5,6 @@
 //! large one to the nodes.
 
 mod access_keys;
-mod compat;
 pub(crate) mod moment;
 pub(crate) mod restore;
 mod restore_all;

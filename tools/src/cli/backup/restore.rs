@@ -14,7 +14,6 @@ use forebay_services::backup::restore::{
 };
 use forebay_services::backup::{SystemClient, time};
 
-use super::compat;
 use super::moment::{Moment, reading_progress};
 use crate::cli::connection::Connection;
 use crate::cli::progress::Progress;
@@ -95,7 +94,6 @@ async fn restore(
                 "resuming the restore of {source}{}{failure}",
                 after.unwrap_or_default()
             ));
-            compat::ensure_opens_without_ttl(&cluster, to).await?;
             // Print a note if the source table has a TTL setting. Take the setting from the live source table if
             // possible, because the archived definition may be older.
             let live = catalog

@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::moment::{Moment, reading_progress};
 use super::restore::note_ttl;
-use super::{Server, compat, print};
+use super::{Server, print};
 use crate::cli::connection::Connection;
 use crate::cli::progress::Progress;
 
@@ -74,9 +74,6 @@ pub(super) async fn run(
     );
     let verb = if plan.is_resumed { "resuming the restore of" } else { "restoring" };
     console::note(&format!("{verb} {what}; keep applications stopped until all are complete"));
-    for table in plan.tables.iter().filter(|_| plan.is_resumed) {
-        compat::ensure_opens_without_ttl(&target, &table.name).await?;
-    }
     for Planned { name, found, .. } in &plan.tables {
         if plan.ahead_micros == Some(found.source.time_micros) {
             console::note(&format!(

@@ -28,6 +28,7 @@ use forebay_server::config::{self};
 use forebay_server::console;
 use forebay_server::disk_profile::DiskProfile;
 use forebay_server::exit::{Exit, Failure};
+use forebay_server::node::cluster_node;
 use forebay_server::node::warnings::EXPIRY_WARNING;
 use forebay_server::node::{clock_source, preflight};
 use forebay_storage::directory::check_direct_io;
@@ -159,10 +160,12 @@ fn look(
         add(about, found);
     }
     add("disk", disk(&dirs));
-    if let Err(failure) = forebay_server::node::cluster_node::check_superseded(config) {
-        add("cluster", bad(failure.message));
+    for check in [cluster_node::check_superseded, cluster_node::check_version] {
+        if let Err(failure) = check(config) {
+            add("cluster", bad(failure.message));
+        }
     }
-    if let Some(resize) = forebay_server::node::cluster_node::pending_resize(config).transpose() {
+    if let Some(resize) = cluster_node::pending_resize(config).transpose() {
         add("shard count", resize.map_or_else(|failure| bad(failure.message), good));
     }
     let mut listeners = addresses(config, shards);

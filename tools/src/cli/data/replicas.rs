@@ -139,7 +139,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             }
             Command::ShareSettings { yes: true, .. } => {
                 table.share_settings().await.map_err(failed)?;
-                let doing = "waiting for equal settings, which need cluster version 13, in";
+                let doing = "waiting for equal settings in";
                 show(
                     &table,
                     &wait_for(&table, doing, |it| !it.differing_settings.is_empty()).await?,

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     fn refused(code: ErrorCode, retry_after: Option<Duration>) -> ClientError {
-        ClientError::Refused { code, message: String::new(), retry_after, item: None }
+        ClientError::refused_because(code, Default::default(), String::new(), retry_after)
     }
 
     #[test]

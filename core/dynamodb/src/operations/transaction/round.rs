@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::message::transact::{Step, TransactReply, TransactRequest};
-use forebay_core::message::{ErrorCode, HasCause, IndexUnits, Report};
+use forebay_core::message::{HasCause, IndexUnits, Report};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Response;
 
@@ -22,26 +22,20 @@ pub(super) struct Round {
     pub(super) metered_tables: Vec<u64>,
     /// By position, from each action's latest evaluation.
     pub(super) index_units: BTreeMap<u8, Vec<IndexUnits>>,
-    /// By step, the plain form of each request that asks for them. Released nodes know only that.
-    plain: BTreeMap<usize, NativeRequest>,
-    /// The step of each request that was last sent.
-    sent: Vec<usize>,
 }
 
 impl Round {
     pub(super) fn begin(&mut self, pause_micros: u64, requests: Vec<TransactRequest>) -> Next {
         self.steps = requests.iter().map(|request| (request.table, None)).collect();
-        self.sent = (0..requests.len()).collect();
-        let encode = |(step, request): (usize, &TransactRequest)| {
+        let encode = |request: &TransactRequest| {
             let mut native = NativeRequest::new(request);
             let evaluates = matches!(request.step, Step::Prepare(..) | Step::Decide(_));
             if evaluates && self.metered_tables.contains(&request.table) {
-                self.plain.insert(step, native.clone());
                 native.report = Report::Indexes;
             }
             native
         };
-        let requests = requests.iter().enumerate().map(encode).collect();
+        let requests = requests.iter().map(encode).collect();
         if pause_micros == 0 {
             return Next::Send(requests);
         }
@@ -54,12 +48,8 @@ impl Round {
         (!self.unsent.is_empty()).then(|| Next::Send(std::mem::take(&mut self.unsent)))
     }
 
-    /// Returns all responses, if this was the last. Otherwise [`Round::resume`] may have requests.
-    pub(super) fn reply(&mut self, index: usize, reply: &NativeReply) -> Option<Vec<Response>> {
-        let step = self.sent[index];
-        if reply.error_code() != Some(ErrorCode::UnsupportedVersion) {
-            self.plain.remove(&step);
-        }
+    /// Returns all responses, if this was the last.
+    pub(super) fn reply(&mut self, step: usize, reply: &NativeReply) -> Option<Vec<Response>> {
         let units = reply.index_units::<(u8, Vec<IndexUnits>)>();
         self.index_units.extend(units.unwrap_or_default());
         let ((table, slot), response) = (&mut self.steps[step], reply.read_step());
@@ -70,12 +60,6 @@ impl Round {
         }
         *slot = Some(response);
         let is_complete = self.steps.iter().all(|(_, response)| response.is_some());
-        if is_complete && !self.plain.is_empty() {
-            // Their leaders have not even decoded these steps, so this repeats none (**Rule (send once)**).
-            (self.sent, self.unsent) = std::mem::take(&mut self.plain).into_iter().unzip();
-            self.sent.iter().for_each(|step| self.steps[*step].1 = None);
-            return None;
-        }
         is_complete.then(|| self.steps.drain(..).filter_map(|(_, response)| response).collect())
     }
 }

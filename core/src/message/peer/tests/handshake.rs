@@ -28,14 +28,10 @@ fn a_greeting_must_agree_with_the_system_group_in_every_word() {
         assert_eq!(judge(hello), Err(refusal));
     }
     assert_eq!(me.judge(&hello, None, Some(&greeter.node_id)), Err(R::UnknownNode));
-    // As commit 3cbff81 greets.
-    let first = Hello { protocol_oldest: 1, protocol_newest: 1, ..hello };
-    assert_eq!(judge(first), Ok(1));
+    let before = ClusterVersion::OLDEST.protocol() - 1;
+    let old = Hello { protocol_oldest: 1, protocol_newest: before, ..hello };
+    assert_eq!(judge(old), Err(R::VersionTooOld));
     let finished = Identity { version: ClusterVersion::NEWEST, ..me };
-    let judge = |hello: &Hello| finished.judge(hello, Some(&known), Some(&greeter.node_id));
-    assert_eq!(judge(&first), Err(R::VersionTooOld));
-    assert_eq!(judge(&hello), Ok(ClusterVersion::NEWEST.protocol()));
-    // Which refuses a greeter whose oldest version is newer than 1.
     let oldest = finished.hello(&expected(&greeter), 1).protocol_oldest;
     assert_eq!(oldest, ClusterVersion::NEWEST.protocol());
     assert_eq!(me.judge(&hello, Some(&known), None), Err(R::WrongAuthentication));

@@ -2,11 +2,10 @@
 //! unfinished backup or export uses a table. A table must not be deleted if such a job would lose items that it needs
 //! (**Rule (accepted backups)**).
 
-use forebay_client::availability::is_internal_table;
 use forebay_core::ids::TableId;
 use forebay_core::planted::{self, Bug};
 use forebay_core::table::TableStatus;
-use forebay_core::version::ClusterVersion;
+use forebay_wire::availability::is_internal_table;
 
 use crate::cluster::archive::protocol::{Hold, HoldCommand};
 use crate::cluster::items::{HOLDS_KEY, json_item};
@@ -21,9 +20,6 @@ const ADDED_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     pub(crate) all: Vec<Hold>,
-    /// Whether the holds have changed since they were last stored in the system group. Before cluster version 16, holds
-    /// exist only in the leader's memory.
-    is_unstored: bool,
 }
 
 impl Archiving {
@@ -52,15 +48,6 @@ impl Archiving {
                 }
                 with_id(&all, Some(&hold.id))
             }
-            // Securing a hold means that its job no longer needs the table. Before the cluster version
-            // `GUARDED_DELETION`, holds are not stored, so the system group's next leader would not know that a hold
-            // was secured. At those versions this command is therefore ignored, and the hold keeps blocking the table's
-            // deletion.
-            HoldCommand::Secure { id: Some(_), .. }
-                if context.check_version(ClusterVersion::GUARDED_DELETION).is_err() =>
-            {
-                Vec::new()
-            }
             HoldCommand::Secure { table, id, time_micros } => {
                 let is_meant =
                     |it: &&mut Hold| it.table == table && id.as_ref().is_none_or(|id| it.id == *id);
@@ -74,16 +61,12 @@ impl Archiving {
                 Vec::new()
             }
         };
-        let holds = &mut self.holds;
-        holds.is_unstored |= all != holds.all;
-        holds.all = all;
-        if holds.is_unstored
-            && context.check_version(ClusterVersion::GUARDED_DELETION).is_ok()
-            && let Some(item) = json_item(HOLDS_KEY, &holds.all)
+        if all != self.holds.all
+            && let Some(item) = json_item(HOLDS_KEY, &all)
         {
             context.store(HOLDS_KEY, item);
-            holds.is_unstored = false;
         }
+        self.holds.all = all;
         found
     }
 

@@ -14,7 +14,6 @@ use forebay_core::ids::TableId;
 use forebay_core::key::KeyBuf;
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::archive::protocol::{
@@ -113,9 +112,7 @@ impl Archiving {
         context: &mut Context,
         now_micros: u64,
     ) -> Result<(), String> {
-        let Some(mut archive) =
-            self.archive().and_then(|it| self.claimable(context, it.cluster_id))
-        else {
+        let Some(mut archive) = self.archive().and_then(|it| self.claimable(it.cluster_id)) else {
             return Ok(());
         };
         let short = |node_id: [u8; 16]| u128::from_be_bytes(node_id) as u64;
@@ -181,10 +178,6 @@ impl Archiving {
         mut settings: ArchiveSettings,
         node_id: [u8; 16],
     ) -> Result<(), String> {
-        context.require("the archive requires", ClusterVersion::FEEDS)?;
-        settings
-            .full_read_days
-            .take_if(|_| context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_err());
         // Discard the node's last report, because it describes the node's previous configuration.
         self.reports.remove(&node_id);
         let Some(mut archive) = self.archive().cloned() else {
@@ -207,16 +200,14 @@ impl Archiving {
 
     /// Updates the stored record of the times to which the archive can restore each table, and returns all entries of
     /// that record. An entry of `changes` with the value None removes the stored entry. Does nothing and returns no
-    /// entries if `cluster_id` no longer names the cluster's archive folder, or if the cluster version is too old.
+    /// entries if `cluster_id` no longer names the cluster's archive folder.
     pub fn remember(
         &mut self,
         context: &mut Context,
         cluster_id: [u8; 16],
         changes: BTreeMap<u64, Option<u64>>,
     ) -> BTreeMap<u64, u64> {
-        let is_active = context.check_version(ClusterVersion::RANGES).is_ok();
-        let Some(archive) = self.archive().filter(|it| is_active && it.cluster_id == cluster_id)
-        else {
+        let Some(archive) = self.archive().filter(|it| it.cluster_id == cluster_id) else {
             return BTreeMap::new();
         };
         let place = (archive.settings.url.clone(), cluster_id);
@@ -257,12 +248,11 @@ impl Archiving {
     /// wait behind claims. The shard then calls [`Archiving::claimed`].
     pub fn next_claim(
         &self,
-        context: &Context,
         cluster_id: [u8; 16],
         checked: Claim,
         now_micros: u64,
     ) -> Option<(ClusterArchive, KeyBuf, Vec<u8>)> {
-        let mut archive = self.claimable(context, cluster_id)?;
+        let mut archive = self.claimable(cluster_id)?;
         archive.claims.draw(self.token, now_micros, checked);
         let (mut key, item) = (KeyBuf::new(), archive_item(&archive)?);
         system_key(ARCHIVE_KEY, &mut key);
@@ -275,8 +265,7 @@ impl Archiving {
         self.stored = Some(archive);
     }
 
-    fn claimable(&self, context: &Context, cluster_id: [u8; 16]) -> Option<ClusterArchive> {
-        context.check_version(ClusterVersion::COMPLETENESS).ok()?;
+    fn claimable(&self, cluster_id: [u8; 16]) -> Option<ClusterArchive> {
         self.archive().filter(|archive| archive.cluster_id == cluster_id).cloned()
     }
 
@@ -289,7 +278,7 @@ impl Archiving {
         cluster_id: [u8; 16],
         now_micros: u64,
     ) -> Result<(), String> {
-        let Some(mut archive) = self.claimable(context, cluster_id) else { return Ok(()) };
+        let Some(mut archive) = self.claimable(cluster_id) else { return Ok(()) };
         // The time is mixed in because clones of a running virtual machine draw the same random numbers.
         let new_id = u128::from(context.random()) << 64 | u128::from(context.random() ^ now_micros);
         tracing::warn!(
@@ -336,13 +325,12 @@ impl SystemState {
             archive,
             deleting: self.lingering.unflushed.keys().map(|table| table.0).collect(),
             reports: self.archiving.reports.values().map(|(_, report)| report.clone()).collect(),
-            claims: claims
-                .filter(|_| self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()),
+            claims,
             generation: Some((self.archiving.token, self.archiving.changes)),
             encryption: self.credentials.encryption_state(),
-            shares_tasks: self.context.check_version(ClusterVersion::RANGES).is_ok(),
+            shares_tasks: true,
             keeps_holds: true,
-            catalogs_backups: self.context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_ok(),
+            catalogs_backups: true,
             ..ArchiveState::default()
         }
     }

@@ -4,7 +4,6 @@
 use forebay_core::ids::TableId;
 use forebay_core::item::Item;
 use forebay_core::table::{Features, TableSettings, TableStatus};
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::StoredJob;
 use crate::cluster::{Catalog, Chosen, Context, Order, SystemState};
@@ -23,16 +22,9 @@ pub fn mark_closed(description: Item, is_closed: bool) -> Item {
 }
 
 impl Catalog {
-    /// Whether the table's new members are created [`CLOSED`] to clients. That is the case while the table is being
-    /// restored, from cluster version 13 on. At older cluster versions, a node with an older release could become the
-    /// system group's leader, and that release could not open the members again.
-    pub fn closes_members(&self, context: &Context, id: TableId) -> bool {
-        self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
-    }
-
     /// Orders the table's shards to accept clients' writes, once the write that ends the restore is chosen.
     pub(crate) fn open_members(&self, context: &mut Context, id: TableId) {
-        if let Some(table) = self.get(id).filter(|_| self.closes_members(context, id)) {
+        if let Some(table) = self.get(id).filter(|_| self.is_closed(id)) {
             context
                 .orders
                 .extend(table.partitions.holders().map(|to| Order::Open { to, table: id }));

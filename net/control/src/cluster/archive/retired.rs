@@ -21,11 +21,10 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Member, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::homes::HomeDrain;
-use crate::cluster::{Archiving, Catalog, Chosen, Context, Order, SystemState, node_of};
+use crate::cluster::{Archiving, Catalog, Chosen, Order, SystemState, node_of};
 
 /// How long DeleteTable waits for the archive to get the table's last writes. The wait is well below the clients'
 /// default timeout of five seconds.
@@ -63,15 +62,8 @@ impl Archiving {
     /// Records the time of a table's deletion in the table's settings, for the archive. The archive cannot tell that
     /// time from the change logs that it reads from the table's partitions, because those logs continue after the
     /// deletion.
-    pub fn date_deletion(
-        &self,
-        context: &Context,
-        catalog: &mut Catalog,
-        id: TableId,
-        unix_millis: u64,
-    ) {
-        let is_known = self.is_on() && context.check_version(ClusterVersion::COMPLETENESS).is_ok();
-        if let Some(table) = catalog.get_mut(id).filter(|_| is_known) {
+    pub fn date_deletion(&self, catalog: &mut Catalog, id: TableId, unix_millis: u64) {
+        if let Some(table) = catalog.get_mut(id).filter(|_| self.is_on()) {
             table.settings.history.deleted_unix_millis = Some(unix_millis);
         }
     }
@@ -114,27 +106,24 @@ impl SystemState {
     }
 
     /// Drops a deleted table, now that the archive has its last writes.
-    pub fn table_flushed(&mut self, id: TableId, now: Nanos) {
+    pub fn table_flushed(&mut self, id: TableId) {
         if self.lingering.unflushed.remove(&id).is_some() {
-            self.drop_drained(id, now);
+            self.drop_drained(id);
         }
     }
 
     /// Records in the deleted table's item that the table no longer waits for the archive. The table's partitions are
     /// dropped only after that write is chosen. If they were dropped first, the next leader could wait for the archive
     /// to read partitions that no longer exist.
-    pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
-        let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
-        let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
-            return self.changes.begin_dropping(&mut self.context, &self.catalog, id, now);
-        };
+    pub(crate) fn drop_drained(&mut self, id: TableId) {
+        let Some(table) = self.catalog.get_mut(id) else { return };
         table.settings.history.is_drained = true;
         let record = table.record.clone();
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
     /// Drops the table although the archive lacks its last writes, and logs the loss.
-    pub fn abandon_flush(&mut self, id: TableId, reason: &str, now: Nanos) {
+    pub fn abandon_flush(&mut self, id: TableId, reason: &str) {
         if let Some(table) =
             self.catalog.table(id).filter(|_| self.lingering.unflushed.contains_key(&id))
         {
@@ -144,7 +133,7 @@ impl SystemState {
                 table.name
             );
         }
-        self.table_flushed(id, now);
+        self.table_flushed(id);
     }
 
     /// Handles a report that a partition of a deleted table has no free space on a majority of its replicas. Once such
@@ -159,11 +148,9 @@ impl SystemState {
         }
         wait.full = None;
         match self.archiving.check_unneeded(&self.catalog, id) {
-            Ok(()) => self.abandon_flush(
-                id,
-                "full disks have kept a partition from writing for 30 s",
-                now,
-            ),
+            Ok(()) => {
+                self.abandon_flush(id, "full disks have kept a partition from writing for 30 s")
+            }
             Err(reason) => {
                 tracing::warn!("a deleted table keeps its space on full disks: {reason}")
             }
@@ -171,26 +158,22 @@ impl SystemState {
     }
 
     /// Picks one deleted table that waits for the archive and whose timer is due, and orders the table's shards to
-    /// close its partitions to clients. The table is dropped instead if archiving was stopped, if the cluster version
-    /// is too old for a longer wait, or if a partition has permanently lost its quorum.
+    /// close its partitions to clients. The table is dropped instead if archiving was stopped, or if a partition has
+    /// permanently lost its quorum.
     pub(crate) fn retire_one(&mut self, now: Nanos) {
-        let (is_archiving, version) =
-            (self.archiving.is_on(), self.context.check_version(ClusterVersion::COMPLETENESS));
+        let is_archiving = self.archiving.is_on();
         let Some((&id, wait)) =
             self.lingering.unflushed.iter_mut().find(|(_, it)| it.due_at <= now)
         else {
             return;
         };
-        if !is_archiving {
-            return self.abandon_flush(id, "archiving was stopped", now);
-        }
-        if version.is_err() || planted::has(Bug::DropUnarchived) {
-            return self.abandon_flush(id, "a longer wait requires cluster version 13", now);
+        if !is_archiving || planted::has(Bug::DropUnarchived) {
+            return self.abandon_flush(id, "archiving was stopped");
         }
         wait.due_at =
             now + if self.catalog.retired.contains(&id) { AGAIN_NANOS.1 } else { AGAIN_NANOS.0 };
         if self.catalog.has_lost_quorum(&self.context, id) {
-            return self.abandon_flush(id, "the nodes of a partition were removed", now);
+            return self.abandon_flush(id, "the nodes of a partition were removed");
         }
         let holders = self.catalog.get(id).into_iter().flat_map(|table| table.partitions.holders());
         self.context.orders.extend(holders.map(|to| Order::Retire { to, table: id }));

@@ -187,8 +187,6 @@ pub struct Balance {
     /// The moves that the balancer must not undo yet. Each key is a group, and a shard that rebalancing has moved the
     /// group's member away from. The value is the time until which the group may not return to that shard.
     left: BTreeMap<(GroupId, Peer), Nanos>,
-    /// Whether the cluster version allows a group's members to move to shards with another shard number.
-    pub(crate) changes_numbers: bool,
     misaligned: BTreeSet<GroupId>,
     renumbering: renumber::Renumbering,
 }
@@ -410,14 +408,8 @@ impl Balance {
         let stay = group.places().iter().filter(|place| **place != from);
         let has_right_number = if id == GroupId::SYSTEM {
             to.is_first_shard()
-        } else if self.changes_numbers {
-            self.misaligned.contains(&id) || stay.clone().all(|it| self.are_aligned(*it, to))
         } else {
-            // The cluster may run older releases, which do not redirect requests between shards. So all members but one
-            // must stay on the group's shard number, which is the lowest number among its members.
-            let number = group.places().iter().map(|it| it.shard()).min().unwrap_or(to.shard());
-            to.shard() == number
-                || to.shard() > number && stay.clone().all(|it| it.shard() == number)
+            self.misaligned.contains(&id) || stay.clone().all(|it| self.are_aligned(*it, to))
         };
         has_right_number && self.fits_node(group, from, node_of(to)) && self.may_fill(id, from, to)
     }

@@ -15,19 +15,12 @@ use super::choose::{BYTES, UNITS, UNITS_MIN, has_space, weight};
 use super::{Balance, MEMBER_BYTES, node_of, shard_of};
 
 impl Balance {
-    fn size(&self, place: usize) -> u16 {
+    pub(crate) fn size(&self, place: usize) -> u16 {
         self.nodes.get(place).map_or(0, |node| node.size)
     }
 
     fn column_count(&self) -> u16 {
         self.columns.len().max(1) as u16
-    }
-
-    /// How many shards of the node with the index `place` can hold the initial members of a new group. If the cluster
-    /// version does not yet allow moves between shard numbers, the result is the shard count of the node with the
-    /// fewest shards.
-    pub(crate) fn usable_shards(&self, place: usize) -> u16 {
-        if self.changes_numbers { self.size(place) } else { self.column_count() }
     }
 
     pub(super) fn kept_shards(&self, place: usize) -> impl Iterator<Item = Peer> + use<> {

@@ -81,7 +81,7 @@ impl Balance {
 
     /// Plans the next moves that take members to shards with another shard number, and appends them to `moves`.
     pub(super) fn renumber(&mut self, now: Nanos, input: &PassInput<'_>, moves: &mut Vec<Move>) {
-        if !self.changes_numbers || now < self.renumbering.plan_at {
+        if now < self.renumbering.plan_at {
             return;
         }
         self.renumbering.plan_at = now + PLAN_NANOS;

@@ -103,10 +103,6 @@ impl Cluster {
         let zones: BTreeSet<u16> = nodes.iter().map(|node| self.azs[*node]).collect();
         assert_eq!(nodes.len(), 3, "on three nodes");
         assert!(zones.len() == 3 || all_zones < 3, "in three zones");
-        let examined =
-            |place: &&Peer| number_of(**place) == group.0 as usize % usize::from(self.shards);
-        let is_found = held.places.iter().filter(examined).count() >= 2;
-        assert!(is_found || self.balance.changes_numbers, "where older releases look");
         self.moved.push((group, from, to));
     }
 

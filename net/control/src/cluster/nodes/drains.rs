@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use forebay_core::liveness::Peer;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::items::{DRAINS_KEY, drains_item};
 use crate::cluster::{Context, Placement, name_of};
@@ -50,7 +49,6 @@ impl Drains {
         is_alive: &dyn Fn(Peer) -> bool,
     ) -> Result<bool, String> {
         let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
-        context.require("drain requires", ClusterVersion::MOVES)?;
         let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
         let place = place.ok_or("the cluster has no such node")?;
         let is_listed = |id: &[u8; 16]| {

@@ -7,12 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_client::availability::CANARY_TABLE;
 use forebay_core::derived::{index_table_name, stream_table_name};
 use forebay_core::liveness::{LEASE_NANOS_MAX, LivenessSettings};
 use forebay_core::paxos::Az;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
+use forebay_wire::availability::CANARY_TABLE;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::placement::LeadingZones;
@@ -129,13 +128,6 @@ impl Topology {
     pub fn with_leadership(&self, change: &LeadershipChange) -> Result<Option<Topology>, String> {
         if self.leadership.has(change) {
             return Ok(None);
-        }
-        if self.version < ClusterVersion::LEADERSHIP {
-            return Err(format!(
-                "the lease and leading zones require cluster version {} (active: {}); run `forebay admin finish-upgrade`",
-                ClusterVersion::LEADERSHIP,
-                self.version
-            ));
         }
         let mut next = self.leadership.clone();
         match change {

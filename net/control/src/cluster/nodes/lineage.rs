@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use forebay_core::identity::{ClusterId, ClusterIdentity};
-use forebay_core::version::ClusterVersion;
 use forebay_storage::directory::origin_of;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +10,7 @@ use crate::cluster::Topology;
 
 /// A cluster's alias, and the earlier clusters that it has replaced. The *alias* is a second cluster id, taken from the
 /// configuration files of the cluster's first nodes. This part of the node list is fixed when the cluster is created or
-/// recovered. It exists from cluster version 15 on.
+/// recovered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
@@ -52,8 +51,7 @@ impl Lineage {
 
 /// The identity that a standalone node presents to its clients. A repair with `forebay recover` does not change it.
 pub fn standalone_identity(node_id: [u8; 16]) -> ClusterIdentity {
-    let id = ClusterId(origin_of(u128::from_be_bytes(node_id)).to_be_bytes());
-    ClusterIdentity { is_upgraded: true, ..ClusterIdentity::of(id) }
+    ClusterIdentity::of(ClusterId(origin_of(u128::from_be_bytes(node_id)).to_be_bytes()))
 }
 
 impl Topology {
@@ -64,7 +62,7 @@ impl Topology {
             id: ClusterId(self.cluster_id),
             alias: self.lineage.alias,
             predecessors: self.lineage.predecessors.clone(),
-            is_upgraded: self.version >= ClusterVersion::IDENTITY,
+            is_upgraded: true,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A node's host name and its changes of address, as the node list records them from cluster version 15 on.
+//! A node's host name and its changes of address, as the node list records them.
 //!
 //! A node updates its own address in its copy of the node list, without the system group's leader. That leader may
 //! change the rest of the node's entry in another copy at the same time. So the address has a version counter of its
@@ -7,7 +7,6 @@
 use std::net::SocketAddr;
 
 use forebay_core::liveness::Peer;
-use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Topology, TopologyError, TopologyNode, node_of};
@@ -113,20 +112,12 @@ impl Topology {
         self.place_of(node_id).map(|place| &self.nodes[place]).filter(|node| !node.is_gone())
     }
 
-    /// Whether the active cluster version allows `Location` fields in the node list. An older release would drop those
-    /// fields when it rewrites the list.
-    #[must_use]
-    pub fn has_locations(&self) -> bool {
-        self.version >= ClusterVersion::IDENTITY
-    }
-
     /// Returns the node list in which the entry of `node` has the addresses of `node`, and its host name if it has one.
     /// Another node may still be listed at these addresses, because nodes can swap addresses.
     ///
     /// # Errors
     /// Fails if the node was removed, or if other nodes could not connect to the new addresses.
     pub fn relocated(&self, node: &TopologyNode) -> Result<Topology, TopologyError> {
-        assert!(self.has_locations(), "the caller checks the version");
         let gone = TopologyError::Gone { node_id: u128::from_be_bytes(node.node_id) };
         let listed = self.member(&node.node_id).ok_or(gone)?;
         if !listed.native.first().is_some_and(|at| at.ip().is_loopback()) {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::items::{MAINTENANCE_KEY, maintenance_item};
 use crate::cluster::{Context, Placement};
@@ -43,7 +42,6 @@ impl Maintenance {
         now: Nanos,
     ) -> Result<(), String> {
         let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
-        context.require("maintenance requires", ClusterVersion::MAINTENANCE)?;
         let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
         place.ok_or("the cluster has no such node")?;
         let mut nodes = self.until.clone();

@@ -45,10 +45,6 @@ pub fn with_node(
     let list = if known.place_of(&node.node_id).is_none() {
         let replaces = replaces.and_then(|node_id| known.place_of(&node_id));
         known.joined(node, replaces)
-    } else if known.version.is_first() {
-        return Err("the node is already in the cluster at other addresses; addresses can change only after \
-            `forebay admin finish-upgrade`"
-            .to_owned());
     } else {
         known.moved(&node)
     };

@@ -10,7 +10,6 @@
 
 use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_core::plural::counted;
-use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{
@@ -71,10 +70,8 @@ impl Topology {
     pub fn check_resize(&self, place: usize, shards: usize) -> Result<(), TopologyError> {
         let node = &self.nodes[place];
         let listed = node.peer.len();
-        let is_possible = self.version >= ClusterVersion::SHARD_MOVES
-            && (1..=SHARDS_PER_NODE as usize).contains(&shards);
-        if shards != listed && !is_possible {
-            return Err(TopologyError::Shards { shards, expected: listed });
+        if !(1..=SHARDS_PER_NODE as usize).contains(&shards) {
+            return Err(TopologyError::Shards { shards });
         }
         let needed = if node.resize.is_drained { node.kept_shards().into() } else { listed };
         if shards < needed { Err(TopologyError::Undrained { shards, listed }) } else { Ok(()) }
@@ -94,14 +91,7 @@ impl Topology {
         if node.resize.keeps == keeps {
             return Ok(None);
         }
-        let (version, needed, shards) =
-            (self.version, ClusterVersion::SHARD_MOVES, node.peer.len());
-        if version < needed {
-            return Err(format!(
-                "--keep-shards requires cluster version {needed} (active: {version}); run `forebay admin \
-                 finish-upgrade`"
-            ));
-        }
+        let shards = node.peer.len();
         if keeps.is_some_and(|keeps| !(1..shards).contains(&keeps.into())) {
             let name = name_of(place, node);
             return Err(format!(
@@ -173,11 +163,11 @@ mod tests {
         }
     }
 
-    fn three(version: ClusterVersion) -> Topology {
+    fn three() -> Topology {
         let nodes = (1..=3).map(|id| node(id, 4)).collect();
         Topology {
             cluster_id: [7; 16],
-            version,
+            version: forebay_core::version::ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
             lineage: Default::default(),
@@ -187,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_node_loses_only_drained_shards_and_their_numbers_stay_published() {
-        let four = three(ClusterVersion::SHARD_MOVES);
+        let four = three();
         let undrained = |shards| Err(TopologyError::Undrained { shards, listed: 4 });
         let draining = four.keeping(&[1; 16], Some(2)).unwrap().unwrap();
         assert_eq!(draining.moved(&node(1, 2)), undrained(2));
@@ -205,14 +195,5 @@ mod tests {
         assert!(
             four.keeping(&[1; 16], Some(0)).is_err() && four.keeping(&[1; 16], Some(4)).is_err()
         );
-    }
-
-    #[test]
-    fn counts_stay_as_they_are_until_the_upgrade_is_finished() {
-        let old = three(ClusterVersion::GLOBAL_TABLES);
-        assert!(old.joined(node(4, 2), None).is_err() && old.moved(&node(1, 8)).is_err());
-        assert!(old.keeping(&[1; 16], Some(2)).unwrap_err().contains("finish-upgrade"));
-        let larger = old.joined(node(4, 8), None).unwrap();
-        assert!(!serde_json::to_string(&larger).unwrap().contains("resize"));
     }
 }

@@ -13,18 +13,11 @@
 //! entry stays in the list without addresses, as does the entry of a node that an operator removed. **A peer number
 //! always means the same data directory**, so a node is never mistaken for its former self.
 //!
-//! # Which list is newer
-//! Two node lists are merged with [`Topology::merged`]. At each index the later entry wins, and a removed node never
-//! returns. The higher cluster version wins. Plain-text connections stay disabled if either list has disabled them.
-//! List A is newer than list B if merging A into B changes B. A list's length does not show whether it is newer,
+//! List A is newer than list B if merging A into B changes B.
 //! because of the old release 3cbff81, which nodes may run while cluster version 1 is active. That release compares
 //! lists only by their length, and drops the fields that it does not know when it appends a node.
 //!
 //! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]), which
-//! increments the entry's counter `moves`. Of two versions of an entry, a merge takes the one with the higher counter.
-//! The addresses, however, come from the version with the later [`Location`].
-//!
-//! While cluster version 1 is active, removing a node also appends a copy of its emptied entry to the list
 //! ([`Topology::struck_out`]). The reason is that nodes may then run the old release 3cbff81, which notices a change
 //! only if the list gets longer.
 
@@ -72,7 +65,7 @@ pub struct TopologyNode {
     #[serde(default, skip_serializing_if = "Location::is_none")]
     pub location: Location,
     /// The state of a change of the node's shard count, such as how many shards the node keeps while the others are
-    /// being drained. Since cluster version 13.
+    /// being drained.
     #[serde(default, skip_serializing_if = "Resize::is_none")]
     pub resize: Resize,
     /// The number of changes to this entry since the node joined. A merge of two lists prefers the entry with the
@@ -136,7 +129,7 @@ pub struct Topology {
     pub cluster_id: [u8; 16],
     /// The active cluster version, which limits the message and record formats that nodes may produce. An operator
     /// raises it after a rolling upgrade, once every node runs a release that can read the new formats.
-    #[serde(default, skip_serializing_if = "ClusterVersion::is_first")]
+    #[serde(default)]
     pub version: ClusterVersion,
     /// Whether plain-text connections have been disabled permanently. Connections without a certificate are then
     /// rejected, whatever a node's configuration says.
@@ -146,7 +139,7 @@ pub struct Topology {
     /// earlier clusters that it has replaced.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
-    /// The lease duration, and the preferred zones for leaders. Since cluster version 17.
+    /// The lease duration, and the preferred zones for leaders.
     #[serde(default, skip_serializing_if = "Leadership::is_default")]
     pub leadership: Leadership,
     /// The node list. A node's index, also called its *place*, is never reused.
@@ -203,16 +196,11 @@ pub enum TopologyError {
         /// The client address of the node that has the name.
         holder: SocketAddr,
     },
-    /// The node's shard count is invalid, or needs a newer cluster version.
-    #[error(
-        "the node has {shards} shards, and the cluster expects {expected}; another count, from 1 to 256, requires \
-         cluster version 13 (`forebay admin finish-upgrade`)"
-    )]
+    /// The node's shard count is invalid.
+    #[error("the node has {shards} shards, and must have from 1 to 256")]
     Shards {
         /// The node's shard count.
         shards: usize,
-        /// The shard count that the cluster expects.
-        expected: usize,
     },
     /// The node is configured with fewer shards than before, but the surplus shards have not been drained: their
     /// replicas must first move to other shards.
@@ -272,6 +260,12 @@ pub fn peer_of(node: usize, shard: ShardId) -> Peer {
 }
 
 impl Topology {
+    /// Raises the version of a stored list to the oldest one at which this binary runs.
+    #[must_use]
+    pub fn migrated(self) -> Topology {
+        Topology { version: self.version.max(ClusterVersion::OLDEST), ..self }
+    }
+
     /// Every shard of every node, with its node's AZ.
     pub fn peers(&self) -> impl Iterator<Item = (PeerInfo, Az)> + '_ {
         self.nodes.iter().enumerate().flat_map(|(place, node)| {
@@ -332,15 +326,11 @@ impl Topology {
         if self.nodes.len() >= NODES_MAX {
             return Err(TopologyError::Full { max: NODES_MAX });
         }
-        let (shards, expected) = (node.peer.len(), self.shards());
-        let least = if self.version < ClusterVersion::SHARD_MOVES { expected } else { 1 };
-        if shards < least || shards != node.native.len() || shards > SHARDS_PER_NODE as usize {
-            return Err(TopologyError::Shards { shards, expected });
+        let shards = node.peer.len();
+        if !(1..=SHARDS_PER_NODE as usize).contains(&shards) || shards != node.native.len() {
+            return Err(TopologyError::Shards { shards });
         }
         node.resize = self.resized_to(shards);
-        if !self.has_locations() {
-            node.location = Location::default();
-        }
         let mut new = self.clone();
         if let Some(replaced) = replaces.and_then(|place| new.nodes.get_mut(place)) {
             replaced.remove();
@@ -351,13 +341,11 @@ impl Topology {
         Ok(new)
     }
 
-    /// Whether `node` names another zone than its entry in the list, and the cluster version allows that change. The
-    /// change can leave two members of a group in one zone, and only moving a replica can separate them again. So the
-    /// change requires a cluster version that supports replica moves.
+    /// Whether `node` names another zone than its entry in the list.
     #[must_use]
     pub fn changes_zone(&self, node: &TopologyNode) -> bool {
         let listed = self.place_of(&node.node_id).map(|place| &self.nodes[place]);
-        self.version >= ClusterVersion::MOVES && listed.is_some_and(|listed| listed.az != node.az)
+        listed.is_some_and(|listed| listed.az != node.az)
     }
 
     /// Returns the node list in which the existing entry of `node` is updated to the addresses and the zone of `node`.
@@ -371,15 +359,13 @@ impl Topology {
         let place = place.ok_or(TopologyError::Gone { node_id })?;
         let (shards, expected) = (node.peer.len(), self.nodes[place].peer.len());
         if shards != node.native.len() {
-            return Err(TopologyError::Shards { shards, expected });
+            return Err(TopologyError::Shards { shards });
         }
         self.check_resize(place, shards)?;
         self.check_addresses(node)?;
         let mut new = self.clone();
         let listed = &mut new.nodes[place];
-        if self.has_locations() {
-            listed.location = listed.next_location(node);
-        }
+        listed.location = listed.next_location(node);
         (listed.native, listed.peer) = (node.native.clone(), node.peer.clone());
         if shards != expected {
             listed.resize = self.resized_to(shards);
@@ -447,20 +433,11 @@ impl Topology {
         };
         node.struck_out = node.native.first().copied();
         node.remove();
-        if self.version.is_first() {
-            if self.nodes.len() >= NODES_MAX {
-                return Err(TopologyError::Full { max: NODES_MAX });
-            }
-            // Nodes may run the old release 3cbff81, which notices a change only if the list gets longer. So append a
-            // copy of the removed node's entry.
-            let echo = node.clone();
-            new.nodes.push(echo);
-        }
         Ok(new)
     }
 
-    /// Whether the entry at the index `place` is only a duplicate of a removed node's entry. A removal under cluster
-    /// version 1 appends such a duplicate, because release 3cbff81 notices a change only if the list gets longer.
+    /// Whether the entry at the index `place` is only a duplicate of a removed node's entry. Stored lists of version 1
+    /// have such duplicates, and an index is never reused.
     #[must_use]
     pub fn is_echo(&self, place: usize) -> bool {
         self.nodes.get(place).is_some_and(|node| self.place_of(&node.node_id) != Some(place))
@@ -602,17 +579,6 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_the_first_programs_is_read_and_written_as_they_do() {
-        let text = r#"{"cluster_id":[7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7],"nodes":[]}"#;
-        let list: Topology = serde_json::from_str(text).unwrap();
-        assert_eq!(list.version, ClusterVersion::FIRST);
-        assert_eq!(serde_json::to_string(&list).unwrap(), text);
-        let newer = Topology { version: ClusterVersion::NEWEST, ..list };
-        let text = serde_json::to_string(&newer).unwrap();
-        assert_eq!(serde_json::from_str::<Topology>(&text).unwrap(), newer);
-    }
-
-    #[test]
     fn a_node_joins_in_a_place_of_its_own() {
         let node = |n: u8, port: u16| TopologyNode {
             node_id: [n; 16],
@@ -652,8 +618,6 @@ mod tests {
         let expected = |list: &Topology| list.peers().nth(1).unwrap().0.expected;
         assert_eq!(expected(&twice), expected(&three));
         assert_eq!(twice.system_founders(), three.system_founders());
-        let older = Topology { version: ClusterVersion::SPLITS, ..three.clone() };
-        assert_eq!(older.moved(&in_zone(7)).unwrap().nodes[1].az, 1);
     }
 
     #[test]
@@ -681,30 +645,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_struck_out_never_returns_whoever_writes_the_list() {
-        let two = Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1]) };
-        let address = two.nodes[1].native[0];
+    fn a_removed_node_stays_removed_after_a_merge_and_its_addresses_are_free() {
+        let two = topology(&[0, 1]);
         let struck = two.struck_out(1).unwrap();
-        assert_eq!((struck.peers().count(), struck.nodes.len()), (1, 3), "longer, for 3cbff81");
-        assert_eq!(struck.nodes[1].struck_out, Some(address));
-        assert!(struck.is_echo(2) && !struck.is_echo(1));
-        assert_eq!(struck.place_of(&[1; 16]), Some(1));
+        assert_eq!((struck.peers().count(), struck.nodes.len()), (1, 2));
+        assert_eq!(struck.nodes[1].struck_out, Some(two.nodes[1].native[0]));
         assert!(matches!(struck.struck_out(1), Err(TopologyError::Gone { .. })));
         assert!(struck.struck_out(7).is_err());
-        // The removed node's addresses are free, and a merge restores the fields that release 3cbff81 drops.
         let node = TopologyNode { node_id: [9; 16], ..two.nodes[1].clone() };
-        let mut rewritten = struck.joined(node, None).unwrap();
-        rewritten.nodes.iter_mut().for_each(|node| node.struck_out = None);
-        let merged = rewritten.merged(&struck).unwrap();
-        assert_eq!((merged.nodes.len(), merged.nodes[1].struck_out), (4, Some(address)));
-        assert_eq!(merged.merged(&two), Ok(merged.clone()));
-        let finished = Topology { version: ClusterVersion::NEWEST, ..two };
-        assert_eq!(finished.struck_out(1).unwrap().nodes.len(), 2);
+        let joined = struck.joined(node, None).unwrap();
+        assert_eq!(two.merged(&joined), Ok(joined));
     }
 
-    /// The history of a list: operators' changes, and rewrites by a release that drops unknown fields.
+    /// The history of a list under operators' changes.
     fn grown(steps: &[u8]) -> Vec<Topology> {
-        let mut lists = vec![Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1, 2]) }];
+        let mut lists = vec![topology(&[0, 1, 2])];
         for (number, step) in steps.iter().enumerate() {
             let last = lists.last().unwrap();
             let place = usize::from(*step / 8) % last.nodes.len();
@@ -718,17 +673,9 @@ mod tests {
             let next = match step % 8 {
                 0..2 => last.joined(node, None),
                 2 => last.joined(node, Some(place)),
-                3 if last.has_locations() => {
-                    last.relocated(&TopologyNode { node_id: last.nodes[place].node_id, ..node })
-                }
-                3..6 => last.struck_out(place),
-                6 => Ok(Topology { version: ClusterVersion::NEWEST, ..last.clone() }),
-                _ => {
-                    let mut next = last.joined(node, None).unwrap_or_else(|_| last.clone());
-                    next.version = ClusterVersion::FIRST;
-                    next.nodes.iter_mut().for_each(|node| node.struck_out = None);
-                    Ok(next)
-                }
+                3 => last.relocated(&TopologyNode { node_id: last.nodes[place].node_id, ..node }),
+                4..7 => last.struck_out(place),
+                _ => Ok(Topology { version: ClusterVersion(last.version.0 + 1), ..last.clone() }),
             };
             lists.extend(next);
         }

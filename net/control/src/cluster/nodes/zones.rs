@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use forebay_core::paxos::VOTERS_PER_AZ_MAX;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{MEMBERS_WANTED, Topology};
 
@@ -52,12 +51,11 @@ impl Topology {
     }
 
     /// Whether zones restrict where a group's voters may be. That is the case if the cluster has nodes in at least
-    /// three zones. It is also the case with two zones, if the cluster once had three and its version allows voters to
-    /// share a zone.
+    /// three zones. It is also the case with two zones, if the cluster once had three.
     pub(crate) fn spreads_over_zones(&self) -> bool {
         match self.azs() {
             0 | 1 => false,
-            2 => self.version >= ClusterVersion::SHARED_ZONES && self.has_had_three_zones(),
+            2 => self.has_had_three_zones(),
             _ => true,
         }
     }
@@ -67,9 +65,7 @@ impl Topology {
     /// is the setting `share_zones`, which allows two voters of a group in one zone.
     pub fn shortage(&self, shares_zones: bool, is_up: impl Fn(usize) -> bool) -> Option<Shortage> {
         let zone_max = match self.spreads_over_zones() {
-            true if shares_zones && self.version >= ClusterVersion::SHARED_ZONES => {
-                VOTERS_PER_AZ_MAX
-            }
+            true if shares_zones => VOTERS_PER_AZ_MAX,
             true => 1,
             false => MEMBERS_WANTED,
         };

@@ -45,8 +45,6 @@ pub struct Absences {
     /// How long a group waits for an absent member before it copies the data to a replacement, counted from the start
     /// of the absence. None if there is no delay.
     pub rebuild_after_nanos: Option<u64>,
-    /// Whether the cluster version allows taking a voter's vote away while it stays in the group as a learner.
-    pub(super) may_demote: bool,
     /// The rebuild delays that the next step must start. Each has the group, the log replica that votes in place of the
     /// absent member, and the absent member's shard.
     untimed: Vec<(GroupId, MemberId, Peer)>,
@@ -133,7 +131,7 @@ impl Placement {
     /// Whether groups wait for this shard to return when it is silent, instead of rebuilding its members elsewhere at
     /// once.
     fn may_return(&self, peer: Peer) -> bool {
-        let has_delay = self.absences.may_demote && self.absences.rebuild_after_nanos.is_some();
+        let has_delay = self.absences.rebuild_after_nanos.is_some();
         let stays = self.balance.is_kept(peer) && !self.balance.drains(node_of(peer));
         self.is_in_maintenance(peer) || (has_delay && stays)
     }

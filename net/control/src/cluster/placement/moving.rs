@@ -62,7 +62,7 @@ pub struct Moved {
 /// The state of replica moves.
 #[derive(Debug, Default)]
 pub(super) struct Moving {
-    /// Whether the cluster version supports moves.
+    /// False on a standalone node.
     is_possible: bool,
     /// Whether automatic rebalancing is enabled.
     balances: bool,
@@ -92,9 +92,9 @@ fn is_healthy(report: &GroupReport) -> bool {
 }
 
 impl Placement {
-    /// Sets whether members may move at all, and whether they are rebalanced automatically.
-    pub(crate) fn set_moves(&mut self, are_possible: bool, balances: bool) {
-        (self.moving.is_possible, self.moving.balances) = (are_possible, balances);
+    /// Lets members move between nodes, and sets whether they are rebalanced automatically.
+    pub(crate) fn enable_moves(&mut self, balances: bool) {
+        (self.moving.is_possible, self.moving.balances) = (true, balances);
     }
 
     #[cfg(test)]
@@ -302,7 +302,8 @@ impl Placement {
         let responsive = &self.responsive;
         let is_settled = is_calm && self.lacking.is_empty();
         let balances = is_settled && self.moving.balances;
-        let spreads = balances || (is_settled && self.always_spreads());
+        // A group with two voters in one zone is spread again even if automatic rebalancing is off.
+        let spreads = is_settled;
         let (groups, leading_zones) = (&self.groups, &self.leading_zones);
         let may_lead = &|id, from, to| {
             leading_zones.may_balance(groups.get(&id).and_then(|it| it.table), from, to)

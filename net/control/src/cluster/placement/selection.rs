@@ -82,7 +82,7 @@ impl Placement {
                 // missed the split that created this group. When the shard applies that split, it must create its
                 // original member of the group, and a new member there would prevent that.
                 Some(own.peer).filter(has_space).filter(|_| !self.is_lost_to(left, &own))
-            } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
+            } else if id == GroupId::SYSTEM {
                 Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
             } else {
                 let is_usable =
@@ -129,7 +129,7 @@ impl Placement {
         of_table: impl Fn(Peer) -> u32,
     ) -> Vec<(Peer, Az)> {
         let (balance, places) = (&self.balance, self.founding_nodes(index));
-        let numbers = places.iter().map(|place| balance.usable_shards(*place)).max().unwrap_or(1);
+        let numbers = places.iter().map(|place| balance.size(*place)).max().unwrap_or(1);
         let shards = |number: u16| places.iter().map(move |place| balance.fold(*place, number));
         let is_unfit = |peer: &Peer| self.is_down(*peer) || balance.is_full(*peer);
         let means = balance.means();
@@ -142,7 +142,7 @@ impl Placement {
         let number = in_turn.map(|at| at as u16).min_by_key(rank).unwrap_or(0);
         let founder = |peer: Peer| {
             let other = || balance.best_shard(node_of(peer), &[], means, |it| !is_unfit(&it));
-            let other = (balance.changes_numbers && is_unfit(&peer)).then(other).flatten();
+            let other = is_unfit(&peer).then(other).flatten();
             (other.unwrap_or(peer), self.nodes[node_of(peer)].az)
         };
         shards(number).map(founder).collect()
@@ -186,7 +186,7 @@ impl Placement {
 
     /// The number of the node's shards that are not down, among those that can hold a new group's initial members.
     fn live_shards(&self, place: usize) -> u64 {
-        let shards = (0..self.balance.usable_shards(place)).map(ShardId);
+        let shards = (0..self.balance.size(place)).map(ShardId);
         shards.filter(|it| !self.is_down(peer_of(place, *it))).count() as u64
     }
 
@@ -214,7 +214,6 @@ mod tests {
         let nodes =
             nodes.iter().map(|(az, shards)| Node { az: Az(*az), shards: *shards }).collect();
         let mut placement = Placement { nodes, ..Placement::new(DEAD_AFTER_NANOS) };
-        placement.balance.changes_numbers = true;
         placement.balance.set_nodes(placement.nodes.iter().map(|node| (node.az, node.shards)));
         placement
     }
@@ -312,13 +311,6 @@ mod tests {
             placement.load.values().all(|members| (29..=31).contains(members)),
             "{:?}",
             placement.load
-        );
-        // Older releases create no initial member on those shards.
-        placement.balance.changes_numbers = false;
-        assert!(
-            (0..32)
-                .flat_map(|index| found(&mut placement, index))
-                .all(|(peer, _)| peer.shard().0 < 4)
         );
     }
 }

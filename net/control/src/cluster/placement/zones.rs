@@ -43,7 +43,6 @@ use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Change, Configuration, Member, MemberId, MemberRole, VOTERS_PER_AZ_MAX};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use super::{MEMBERS_WANTED, Placement, Seen, Topology, node_of, peer_of};
 use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
@@ -63,10 +62,6 @@ pub(super) struct Zones {
     /// The setting `share_zones`: whether the operator allows two voters of a group to share a zone while too few zones
     /// are usable.
     is_sharing_enabled: bool,
-    /// Whether the cluster version allows two voters of a group to share a zone.
-    is_sharing_supported: bool,
-    /// Whether the cluster version allows a single group to share a zone because of the shards in `declined`.
-    is_sharing_by_group_supported: bool,
     /// Whether zones restrict where a group's voters may be. See [`Topology::spreads_over_zones`].
     spreads: bool,
     lost_nodes: BTreeSet<usize>,
@@ -132,8 +127,6 @@ impl Placement {
 
     pub(super) fn set_zones(&mut self, topology: &Topology) {
         self.zones.spreads = topology.spreads_over_zones();
-        self.zones.is_sharing_supported = topology.version >= ClusterVersion::SHARED_ZONES;
-        self.zones.is_sharing_by_group_supported = topology.version >= ClusterVersion::CONDITIONS;
         self.apply_zone_facts();
     }
 
@@ -141,18 +134,12 @@ impl Placement {
         let (zones, before) = (&self.zones, self.balance.zone_rule());
         self.balance.set_zone_facts(ZoneFacts {
             spreads: zones.spreads,
-            may_share: zones.is_sharing_enabled && zones.is_sharing_supported,
+            may_share: zones.is_sharing_enabled,
             lost_nodes: zones.lost_nodes.clone(),
         });
         if self.balance.zone_rule() != before {
             self.all_from = Some(GroupId(0));
         }
-    }
-
-    /// Whether a group with two voters in one zone is spread over three zones again even if automatic rebalancing is
-    /// off.
-    pub(super) fn always_spreads(&self) -> bool {
-        self.zones.is_sharing_supported
     }
 
     /// Determines which nodes are *lost*: all their shards have been unusable for the entire time for which groups wait
@@ -197,7 +184,7 @@ impl Placement {
     pub(super) fn zone_rule_of(&self, group: GroupId) -> ZoneRule {
         let declined = self.zones.declined.range((group, Peer(0))..=(group, Peer(u32::MAX)));
         let nodes = Vec::from_iter(declined.map(|(_, peer)| node_of(*peer)));
-        if nodes.is_empty() || !self.zones.is_sharing_by_group_supported {
+        if nodes.is_empty() {
             return self.balance.zone_rule();
         }
         self.balance.zone_rule_without(&nodes)

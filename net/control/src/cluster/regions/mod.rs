@@ -6,7 +6,6 @@ pub(super) mod replicas;
 
 use forebay_core::global::check_region_name;
 use forebay_core::keyring::KeyId;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::items::{REGIONS_KEY, pairings_item};
 use crate::cluster::regions::pairings::{Pairings, RegionCommand};
@@ -52,13 +51,10 @@ impl Credentials {
         catalog: &Catalog,
         command: RegionCommand,
     ) -> Result<(), NotStored> {
-        if matches!(command, RegionCommand::Update { .. }) {
-            context.check_version(ClusterVersion::PAIRING_UPDATES)?;
-        }
         match &command {
             RegionCommand::Fetch | RegionCommand::Update { .. } => self.check_unwrapped(),
             RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
-                self.check_new_secret(context, archiving).map_err(|it| it.message)
+                self.check_new_secret(archiving).map_err(|it| it.message)
             }
             _ => Ok(()),
         }
@@ -68,10 +64,6 @@ impl Credentials {
         if next == self.pairings {
             return Ok(());
         }
-        context.check_version(match next.deletes_removed {
-            true => ClusterVersion::REPLICA_DELETION,
-            false => ClusterVersion::GLOBAL_TABLES,
-        })?;
         self.store_pairings(context, next, self.access_keys.cluster_key).map_err(NotStored::Invalid)
     }
 

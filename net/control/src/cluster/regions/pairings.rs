@@ -25,7 +25,7 @@ pub enum RegionCommand {
     /// Returns the pairings with their private keys. The sender must authenticate with a node's certificate.
     Fetch,
     /// Replaces the pairing `old` with `new`, unless an operator has changed the pairing meanwhile. The node that leads
-    /// the system group sends this command. Since cluster version 16.
+    /// the system group sends this command.
     Update {
         /// The other region.
         region: String,
@@ -35,7 +35,7 @@ pub enum RegionCommand {
         new: Box<Pairing>,
     },
     /// Returns only the certificates that this cluster offers to the region with this name ([`Pairing::issued`]). A
-    /// paired region sends this command with its own name, to fetch its newest certificates. Since cluster version 16.
+    /// paired region sends this command with its own name, to fetch its newest certificates.
     Issued(String),
 }
 
@@ -46,8 +46,7 @@ pub struct Pairings {
     pub name: Option<String>,
     /// The pairings, by region name.
     pub peers: BTreeMap<String, Pairing>,
-    /// Whether this region deletes its local table when the region is removed from that global table's replicas. Since
-    /// cluster version 15.
+    /// Whether this region deletes its local table when the region is removed from that global table's replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deletes_removed: bool,
 }
@@ -62,11 +61,10 @@ pub struct Pairing {
     /// The id of the cluster that responded at the addresses in `nodes` when the regions were paired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<ClusterId>,
-    /// The HOST:PORT of the other region's nodes, as learned at the last contact with that region. Since cluster
-    /// version 16.
+    /// The HOST:PORT of the other region's nodes, as learned at the last contact with that region.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub current_nodes: Vec<String>,
-    /// The certificates that the other region should use to connect to this one. Since cluster version 16.
+    /// The certificates that the other region should use to connect to this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued: Option<Issued>,
 }

@@ -6,7 +6,6 @@
 use forebay_core::global::{Greeting, LOST_TABLE, ReplicaChange, Replicas, Safeguards};
 use forebay_core::ids::TableId;
 use forebay_core::table::{ExtendedSettings, FeatureState, TableRecord, TableSettings};
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
 
@@ -71,7 +70,6 @@ impl Creations {
         partitions_min: u32,
         now_micros: u64,
     ) -> Result<(), NotStored> {
-        context.check_version(ClusterVersion::GLOBAL_TABLES)?;
         // The new replica's revision, which is a timestamp, must be no earlier than the source table's. Otherwise, if
         // this node's clock is slow, writes in this region could get timestamps below the lowest that other regions
         // accept.
@@ -82,21 +80,15 @@ impl Creations {
                 source.name
             ))
         })?;
-        if context.check_version(ClusterVersion::COMPLETENESS).is_ok() {
-            let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
-            replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
-            replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
-        }
-        let is_extended = context.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
+        let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
+        replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
+        replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
         let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
         let settings = TableSettings {
             declared_capacity,
             infrequent_access,
             features,
-            extended: settings
-                .extended
-                .filter(|_| is_extended)
-                .map(|it| ExtendedSettings { recovery_days: None, ..it }),
+            extended: settings.extended.map(|it| ExtendedSettings { recovery_days: None, ..it }),
             ..TableSettings::default()
         };
         let (name, schema) = (source.name.clone(), source.schema.clone());
@@ -120,17 +112,6 @@ impl SystemState {
         change: &ReplicaChange,
         now_micros: u64,
     ) -> Result<(), NotStored> {
-        self.context.check_version(match change {
-            ReplicaChange::Repair(_) | ReplicaChange::ShareDefinition => {
-                ClusterVersion::COMPLETENESS
-            }
-            _ => ClusterVersion::GLOBAL_TABLES,
-        })?;
-        let version = if self.context.topology.is_some() {
-            self.context.version
-        } else {
-            ClusterVersion::NEWEST
-        };
         let deletes_removed = self.credentials.pairings.deletes_removed;
         // Check that the table may be deleted before applying the change, because the change clears the flag that the
         // table awaits its deletion.
@@ -150,14 +131,14 @@ impl SystemState {
         table
             .settings
             .feature_state
-            .change_replicas(id.0, change, version, now_micros)
+            .change_replicas(id.0, change, now_micros)
             .map_err(NotStored::Invalid)?;
         let may_delete = deletes_removed && !table.settings.deletion_protection;
         let is_awaited = before.replicas.as_ref().is_some_and(Replicas::awaits_deletion);
         if may_delete && is_awaited && *change == (ReplicaChange::Dispose { deletes: true }) {
             let name = table.record.name.clone();
             tracing::info!("deleting table {name}, whose replica was removed");
-            self.archiving.date_deletion(&self.context, &mut self.catalog, id, now_micros / 1000);
+            self.archiving.date_deletion(&mut self.catalog, id, now_micros / 1000);
             self.delete(id);
             return Ok(());
         }
@@ -179,19 +160,13 @@ impl SystemState {
         greeting: &Greeting,
         arrived_micros: u64,
     ) -> Result<(), NotStored> {
-        // A definition with a vector index cannot be adopted while this region's cluster version lacks vector indexes.
-        // The two regions' definitions then differ until this region is upgraded.
-        let is_too_new = sent.features.indexes.iter().any(|it| it.is_vector())
-            && self.context.check_version(ClusterVersion::VECTORS).is_err();
         let table = self.changeable(id)?;
         let (old, mut new) = (&table.settings, table.settings.clone());
         let replicas = old.feature_state.replicas.as_ref();
         if !replicas.is_some_and(|it| it.safeguards.is_some() && it.knows(greeting)) {
             return Ok(());
         }
-        if !is_too_new {
-            new.adopt_parts(sent, &table.record.schema);
-        }
+        new.adopt_parts(sent, &table.record.schema);
         let is_adopted = !new.differing_parts(old).is_empty();
         if is_adopted {
             // Increment the revision, so that a user's concurrent update fails with a conflict instead of writing the
@@ -241,7 +216,7 @@ mod tests {
             let mut state = FeatureState::default();
             let mut apply = |change: &ReplicaChange| {
                 let before = state.clone();
-                state.change_replicas(1, change, ClusterVersion::NEWEST, 1).unwrap();
+                state.change_replicas(1, change, 1).unwrap();
                 settle_deletion(&before, change, &mut state, true);
                 (state.replicas.clone().unwrap(), state.revision)
             };

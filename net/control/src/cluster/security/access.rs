@@ -11,7 +11,6 @@ use forebay_core::ids::TableId;
 use forebay_core::keyring::{KeyId, to_hex};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{
     AccessAnswer, AccessCommand, AccessKey, AccessList, AccessPage, Change, Document, Entry,
     Grants, Issuer, IssuerKeys, NamedPolicy, Owner, Policy, PolicyKind, Resource, ResourcePolicy,
@@ -80,10 +79,10 @@ impl Credentials {
         ["role/", "issuer/"].iter().any(|kind| self.access.entries(kind).next().is_some())
     }
 
-    /// Whether routers are sent the access list. That is the case once the cluster version supports policies, and all
-    /// access keys have moved out of the old item `/keys`. Until then, routers are sent only the access keys.
-    pub fn has_access_list(&self, context: &Context) -> bool {
-        context.check_version(ClusterVersion::POLICIES).is_ok() && self.access_keys.keys.is_empty()
+    /// Whether routers are sent the access list. That is the case once all access keys have moved out of the old item
+    /// `/keys`.
+    pub fn has_access_list(&self) -> bool {
+        self.access_keys.keys.is_empty()
     }
 
     fn has_moved(&self, key: &AccessKey) -> bool {
@@ -511,9 +510,7 @@ pub fn settle(state: &mut SystemState, now: Nanos) {
     let SystemState { credentials, context, catalog, creations, .. } = state;
     // Moving the access keys fails if this leader lacks the *cluster key*, the encryption key for their stored secrets.
     // A later leader that has the cluster key then moves them.
-    if context.check_version(ClusterVersion::POLICIES).is_err()
-        || credentials.move_keys(context, now).is_err()
-    {
+    if credentials.move_keys(context, now).is_err() {
         return;
     }
     let changed = credentials.access.entries("table/").filter_map(|entry| {
@@ -550,9 +547,6 @@ pub fn run(
 ) -> Result<Option<AccessAnswer>, Rejected> {
     let SystemState { credentials, context, catalog, creations, archiving, .. } = state;
     let respond = |answer| Ok(Some(answer));
-    if !command.is_read() {
-        context.require("policies, roles and issuers require", ClusterVersion::POLICIES)?;
-    }
     let entry = match command {
         AccessCommand::List(after) => {
             return respond(AccessAnswer::Page(credentials.page(after).without_secrets()));
@@ -603,7 +597,7 @@ pub fn run(
                 return Err("the key for sessions has the wrong length".into());
             }
             let rotated = credentials.rotated(context, secret, now);
-            rotated.iter().try_for_each(|_| credentials.check_new_secret(context, archiving))?;
+            rotated.iter().try_for_each(|_| credentials.check_new_secret(archiving))?;
             rotated
         }
         AccessCommand::Restore(entry) => credentials.restored(context, entry, now)?,

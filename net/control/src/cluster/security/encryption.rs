@@ -15,7 +15,6 @@ use forebay_core::ids::ShardId;
 use forebay_core::keyring::{KeyId, Keyring, is_wrapped};
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{AccessList, Change};
 
 use crate::cluster::archive::protocol::{ArchiverReport, EncryptionReport, EncryptionState};
@@ -160,16 +159,10 @@ impl Credentials {
 
     /// Checks that a new secret may be stored now. Fails if some node has a cluster key, but no key is active yet,
     /// because the secret would then be written to the WAL unencrypted.
-    pub(crate) fn check_new_secret(
-        &self,
-        context: &Context,
-        archiving: &Archiving,
-    ) -> Result<(), Rejected> {
+    pub(crate) fn check_new_secret(&self, archiving: &Archiving) -> Result<(), Rejected> {
         let has_key = !self.node.keys.is_empty()
             || archiving.reports.values().any(|(_, it)| !it.encryption.keys.is_empty());
-        let is_pending = has_key
-            && self.access_keys.cluster_key.is_none()
-            && context.check_version(ClusterVersion::ENCRYPTION).is_ok();
+        let is_pending = has_key && self.access_keys.cluster_key.is_none();
         if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
     }
 
@@ -195,9 +188,6 @@ impl Credentials {
     /// Activates a cluster key and updates `drives_encrypted`, according to the nodes' reports. A node without a recent
     /// report does not change `drives_encrypted`.
     pub fn settle_encryption(&mut self, context: &mut Context, archiving: &Archiving, now: Nanos) {
-        if context.check_version(ClusterVersion::ENCRYPTION).is_err() {
-            return;
-        }
         let own = self.node.report();
         let nodes = context.nodes();
         let reports = nodes.map(|it| Some(&archiving.recent(&it.node_id, now)?.encryption));

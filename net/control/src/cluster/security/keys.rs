@@ -3,7 +3,6 @@
 
 use forebay_core::keyring::KeyId;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{AccessKey, Entry, Grants, RetryIds};
 use serde::{Deserialize, Serialize};
 
@@ -19,11 +18,10 @@ pub struct AccessKeys {
     pub revision: u64,
     /// The keys, in the order of their creation. From cluster version 17 on, they move to the access list.
     pub keys: Vec<AccessKey>,
-    /// The id of the active cluster key, which encrypts the stored secrets. None if no key is active. Since cluster
-    /// version 13.
+    /// The id of the active cluster key, which encrypts the stored secrets. None if no key is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_key: Option<KeyId>,
-    /// Whether all nodes' drives are encrypted. Routers receive this with the keys. Since cluster version 13.
+    /// Whether all nodes' drives are encrypted. Routers receive this with the keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drives_encrypted: bool,
 }
@@ -80,7 +78,6 @@ impl Credentials {
         retry_ids: RetryIds,
         now: Nanos,
     ) -> Result<(), Rejected> {
-        context.require("this setting of access keys requires", ClusterVersion::RETRY_IDS)?;
         self.move_keys(context, now)?;
         let Some(Entry::Key(mut key, grants)) = self.access.get(&format!("key/{id}")).cloned()
         else {
@@ -117,8 +114,8 @@ impl Credentials {
         self.create_key_with(context, archiving, key, Grants::default(), now)
     }
 
-    /// Stores a new access key with the policies and tags in `grants`. Policies and tags need cluster version 17. Does
-    /// nothing if an identical key is already stored. Fails if a different key has the same id or name.
+    /// Stores a new access key with the policies and tags in `grants`. Does nothing if an identical key is already
+    /// stored. Fails if a different key has the same id or name.
     pub(super) fn create_key_with(
         &mut self,
         context: &mut Context,
@@ -127,10 +124,6 @@ impl Credentials {
         grants: Grants,
         now: Nanos,
     ) -> Result<(), Rejected> {
-        context.require("access keys require", ClusterVersion::ACCESS_KEYS)?;
-        if key.info.retry_ids != RetryIds::Auto {
-            context.require("this setting of access keys requires", ClusterVersion::RETRY_IDS)?;
-        }
         key.validate()?;
         self.check_grants(&grants)?;
         let all = self.access_keys.keys.iter().chain(self.access.keys().map(|it| it.0));
@@ -145,12 +138,8 @@ impl Credentials {
                 )
                 .into());
             }
-            None => self.check_new_secret(context, archiving)?,
+            None => self.check_new_secret(archiving)?,
         }
-        if context.check_version(ClusterVersion::POLICIES).is_ok() {
-            return Ok(self.put(context, Entry::Key(key, grants), now)?);
-        }
-        let keys = [&self.access_keys.keys[..], &[key]].concat();
-        Ok(self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)?)
+        Ok(self.put(context, Entry::Key(key, grants), now)?)
     }
 }

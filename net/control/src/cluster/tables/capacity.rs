@@ -16,7 +16,6 @@ use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemState};
 
@@ -37,7 +36,7 @@ pub struct CapacityNotice {
     /// The table's number of partitions.
     pub partitions: u64,
     /// The sum of the partitions' [`partition_weight`]s. None if the table has more than `WEIGHED_PARTITIONS_MAX`
-    /// partitions, or if an older release has sent the notice.
+    /// partitions.
     pub weight: Option<u64>,
     /// The most read and write units a second while the table is in on-demand mode; 0 means that no maximum is set. See
     /// [`Throughput::on_demand_max`].
@@ -46,7 +45,6 @@ pub struct CapacityNotice {
     /// See [`Throughput::warm_partitions`].
     pub warm_partitions: u64,
     /// An upper bound on the burst capacity that remains from the table's creation, in seconds of its provisioned rate.
-    /// Older releases ignore it.
     pub initial_burst_seconds: u64,
 }
 
@@ -150,17 +148,8 @@ impl CapacityNotices {
 impl SystemState {
     /// Stores a capacity that has passed [`Capacity::check`]. Returns false if the table already has it.
     pub fn set_capacity(&mut self, id: TableId, capacity: Capacity) -> Result<bool, Rejected> {
-        if self.context.check_version(ClusterVersion::SPLITS).is_err() {
-            return Err(format!(
-                "capacity limits require cluster version {} (active: {}); upgrade every node, then run `forebay \
-                 admin finish-upgrade`",
-                ClusterVersion::SPLITS,
-                self.context.version
-            ).into());
-        }
-        let is_migrating = self.catalog.is_migrating(&self.context);
         let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
-        if table.record.status != TableStatus::Active || (table.is_inline && is_migrating) {
+        if table.record.status != TableStatus::Active {
             return Err(Rejected::temporary("the table is changing at this moment; try again"));
         }
         if table.settings.derived.is_some() {

@@ -18,7 +18,6 @@ use forebay_core::table::{
 use forebay_core::transaction::HOME_TABLE;
 
 use crate::cluster::archive::protocol::retired_name;
-use crate::cluster::tables::compat::InlineTables;
 use crate::cluster::{Context, Placement};
 
 /// A partition's record as it is in memory, and how much of that record the system group has stored durably.
@@ -124,7 +123,7 @@ impl Partitions {
     pub fn settle(&mut self) -> bool {
         if self.breaks > 0 {
             // A group can be listed twice, or the list can be out of order, after an interrupted split, or an
-            // interrupted migration from the old table format (module `compat`). The order can also be wrong if several
+            // interrupted migration from the old table format. The order can also be wrong if several
             // partitions begin within the same key hash.
             let mut all: BTreeMap<GroupId, PartitionRecord> = BTreeMap::new();
             for Partition { record, .. } in std::mem::take(self).list.into_iter().map(|of| *of) {
@@ -199,9 +198,6 @@ pub struct Table {
     pub partitions: Partitions,
     /// The status in the most recent write of the table's item. It takes effect when that write is chosen.
     pub(crate) logged: TableStatus,
-    /// Whether the table's item has the format from before cluster version 3, in which it also contains the records of
-    /// all the table's partitions.
-    pub(crate) is_inline: bool,
 }
 
 impl Table {
@@ -234,7 +230,6 @@ pub struct Catalog {
     groups: BTreeMap<GroupId, Place>,
     /// Groups whose partition records have changed in memory, and still have to be written to the system group.
     pub(in crate::cluster) dirty: BTreeSet<GroupId>,
-    pub(in crate::cluster) inline: InlineTables,
 }
 
 impl Catalog {

@@ -32,7 +32,6 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::nodes::leadership;
 use crate::cluster::tables::catalog::{Catalog, Table};
@@ -251,8 +250,6 @@ impl Changes {
             self.due.remove(&due);
             if !std::mem::replace(&mut change.finished, true) {
                 context.free_name(id, &catalog.name_of(&table.record), Chosen::Deleted(id));
-                // The table's item is being deleted, so it must not be rewritten.
-                catalog.inline.remove(id);
             }
             return false;
         }
@@ -366,24 +363,19 @@ impl SystemState {
         for _ in 0..SLICE.min(creation.count - creation.partitions.len()) {
             let record = creation.new_partition(&mut self.context, &mut self.placement);
             self.catalog.register(&mut self.placement, &record);
-            if !creation.is_inline {
-                self.context.write_partition(&record, None);
-            }
+            self.context.write_partition(&record, None);
             creation.partitions.push(record);
         }
         if creation.partitions.len() < creation.count {
             return self.creations.queue.push_front(creation);
         }
-        let Creation { record, settings, mut partitions, is_inline, .. } = creation;
+        let Creation { record, settings, mut partitions, .. } = creation;
         assert!(partitions.settle(), "even ranges cover all hashes");
         let id = record.id;
         let logged = record.status;
-        let table = Table { record: record.clone(), settings, partitions, logged, is_inline };
+        let table = Table { record: record.clone(), settings, partitions, logged };
         self.catalog.insert(table);
         leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
-        if is_inline {
-            self.catalog.inline.insert(id);
-        }
         let first_incarnations = Some(BTreeMap::new());
         self.changes
             .by_table
@@ -410,7 +402,6 @@ impl SystemState {
         match write.then {
             Some(Chosen::Creating(_)) => {
                 self.changes.by_table.remove(&id);
-                self.catalog.inline.remove(id);
                 self.remove_table(id);
             }
             None if write.item.is_some() && self.creations.begins(&self.context, id) => {
@@ -418,7 +409,7 @@ impl SystemState {
                 if let Some(at) = self.creations.queue.iter().position(is_it)
                     && let Some(creation) = self.creations.queue.remove(at)
                 {
-                    self.leftovers.add(&self.context, creation.partitions, creation.is_inline);
+                    self.leftovers.queue.push_back(creation.partitions);
                 }
                 self.remove_table(id);
                 self.changes.by_table.remove(&id);
@@ -436,7 +427,7 @@ impl SystemState {
         if let Some(table) = self.catalog.remove(id) {
             self.deriving.forget(id, &table.settings);
             self.archiving.note_table(id, false);
-            self.leftovers.add(&self.context, table.partitions, table.is_inline);
+            self.leftovers.queue.push_back(table.partitions);
         }
     }
 
@@ -467,7 +458,6 @@ impl SystemState {
                 let is_replaced = self.catalog.is_replaced_home(id);
                 self.changes.answer(&self.context, &self.catalog, id);
                 self.changes.by_table.remove(&id);
-                self.catalog.inline.remove(id);
                 self.remove_table(id);
                 if is_replaced {
                     self.creations.recreate_home(&mut self.context, &self.catalog, now);
@@ -484,7 +474,6 @@ impl SystemState {
             Chosen::Members(group, slot, epoch) => {
                 self.catalog.record_chosen(&mut self.placement, group, slot, epoch)
             }
-            Chosen::MembersOf(table) => self.catalog.inline_written(table),
             Chosen::Capacity(table) => self.notices.begin(table, now),
         }
     }
@@ -530,7 +519,7 @@ impl SystemState {
         if at == count || open >= PARTS_AT_ONCE {
             return;
         }
-        let len = if table.is_inline && at == 0 { count } else { PART.min(count - at) };
+        let len = PART.min(count - at);
         let waits_for = all_founders(table, at, len);
         let first = table.partitions.get(at).group;
         let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
@@ -588,8 +577,7 @@ impl SystemState {
     pub fn declined(&mut self, id: TableId, part: Option<GroupId>, from: Peer) {
         // Record that the shard has declined only while the table is being created. Once the table is active, each
         // group has a quorum, and the missing member is replaced like a lost one.
-        if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
-            && let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| !it.finished)
+        if let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| !it.finished)
             && let Some(first) = part.or_else(|| change.parts.keys().next().copied())
             && let Some(part) =
                 change.parts.get_mut(&first).filter(|it| !it.declined.contains(&from))
@@ -602,7 +590,6 @@ impl SystemState {
     /// Cancels a table's creation by deleting the table, if a group of the `Part` that begins with `first` can never
     /// have a quorum. Returns Some if the creation was cancelled.
     fn cancel_if_hopeless(&mut self, id: TableId, first: GroupId) -> Option<()> {
-        self.context.check_version(ClusterVersion::COMPLETENESS).ok()?;
         let change = self.changes.by_table.get(&id).filter(|it| !it.dropping && !it.finished)?;
         if has_majorities(self.catalog.get(id)?, change.parts.get(&first)?, |it| {
             !self.context.is_gone(*it)
@@ -638,12 +625,6 @@ impl SystemState {
             let SystemState { changes, context, catalog, placement, .. } = self;
             if !changes.advance_drop(context, catalog, placement, id) || catalog.is_retired(id) {
                 return;
-            }
-            if context.check_version(ClusterVersion::COMPLETENESS).is_err() {
-                // With this cluster version, nodes may run older releases, which cannot load a deleted table that has
-                // given up its name. So respond to the client, but let the table keep its name until all members are
-                // dropped.
-                return changes.answer(context, catalog, id);
             }
             // Record that the deletion has nothing left to wait for. Otherwise, if archiving is turned on meanwhile,
             // the next leader would wait for the archive to read groups that have no quorum.
@@ -684,7 +665,7 @@ impl SystemState {
         if change.dropping || !is_asked || table.record.status != TableStatus::Active {
             return;
         }
-        let is_changed = !std::mem::replace(&mut table.record.founded, true) && !table.is_inline;
+        let is_changed = !std::mem::replace(&mut table.record.founded, true);
         let record = table.record.clone();
         self.changes.by_table.remove(&id);
         if is_changed {

@@ -37,7 +37,6 @@ pub(crate) struct Creation {
     pub settings: TableSettings,
     pub(super) count: usize,
     pub(super) partitions: Partitions,
-    pub(super) is_inline: bool,
 }
 
 impl Creation {
@@ -110,9 +109,8 @@ impl Creations {
             0 => context.shard_count(),
             count => count as usize,
         };
-        let (partitions, is_inline) = (Partitions::default(), !context.writes_partitions());
-        let settings = TableSettings::default();
-        self.queue.push_back(Creation { record, settings, count, partitions, is_inline });
+        let (partitions, settings) = (Partitions::default(), TableSettings::default());
+        self.queue.push_back(Creation { record, settings, count, partitions });
         id
     }
 
@@ -126,7 +124,6 @@ impl Creations {
         enforced: Option<Capacity>,
         partitions_min: u32,
     ) -> Result<TableId, NotStored> {
-        context.check_stores(&settings)?;
         settings.features.validate(&new.schema).map_err(NotStored::Invalid)?;
         let mut feature_state = FeatureState::default();
         // The indexes and the stream of a restored table are set up only when the restore ends, and the table opens to

@@ -22,7 +22,6 @@ use forebay_core::table::{
     Derived, FeatureState, IndexState, Progress, TableRecord, TableSettings, TableStatus,
 };
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use crate::change_order::ChangeOrder;
 use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
@@ -181,7 +180,6 @@ impl SystemState {
         let table = self.changeable(id)?;
         let streams = table.settings.derived.as_ref().filter(|it| it.index.is_none());
         let base = TableId(streams.ok_or_else(|| NotStored::derived(&table.record.name))?.table);
-        self.context.check_version(ClusterVersion::COMPLETENESS)?;
         let table = self.changeable(base)?;
         let mut state = table.settings.feature_state.clone();
         if !state.discard_streams() {

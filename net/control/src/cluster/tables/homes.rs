@@ -24,7 +24,6 @@ use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{HOME_TABLE, RECEIPT_MICROS};
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::{
@@ -87,7 +86,6 @@ impl Creations {
         context: &mut Context,
         created_unix_millis: u64,
     ) -> Result<TableId, NotStored> {
-        context.check_version(ClusterVersion::TRANSACTIONS)?;
         let new = NewTable {
             name: HOME_TABLE.to_owned(),
             schema: KeySchema::partition_only("token", KeyType::B),
@@ -149,7 +147,6 @@ impl SystemState {
     /// Begins to replace [`HOME_TABLE`], the table that stores the decisions of transactions. `id` is that table's
     /// current id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
-        self.context.check_version(ClusterVersion::HOME_DRAINS)?;
         // Only one deleted table of transactions can be waiting for its transactions to finish at a time. An earlier
         // such table may still be waiting, because `forebay recover` may have brought it back.
         if self.lingering.home_drain.is_some() {
@@ -217,6 +214,6 @@ impl SystemState {
             Some(_) => "now that it is drained",
         };
         tracing::warn!("dropping table {HOME_TABLE} {state}, and creating it again");
-        self.drop_drained(id, now);
+        self.drop_drained(id);
     }
 }

@@ -19,7 +19,7 @@ impl SystemState {
             return Some(());
         }
         let table = self.catalog.get_mut(new.table);
-        let table = table.filter(|it| it.record.status == TableStatus::Active && !it.is_inline)?;
+        let table = table.filter(|it| it.record.status == TableStatus::Active)?;
         let (place, old) = match table.partitions.insert(new.clone()) {
             Some(place) => (place, None),
             None => table.partitions.replace(new).map(|(place, old)| (place, Some(old)))?,

@@ -21,7 +21,7 @@ use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, Seen, SystemSta
 /// The names of the two attributes that hold a partition's exact boundaries in a member's *description*: the item,
 /// stored by each new member, that describes its table and partition. The rest of the description gives the key range
 /// only as hashes of partition keys. A hash cannot express a boundary between two items that have the same partition
-/// key. Older releases ignore these attributes.
+/// key.
 const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
 
 /// Adds the exact boundaries of `range` to `description`, the item in which a member stores its table and partition. A
@@ -65,13 +65,13 @@ pub fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option<KeyRan
 impl Catalog {
     /// If `order` is a `Create` order, sets its payload to the description of the new member's table and partition.
     /// Returns false if the partition no longer exists, so that the order must not be sent.
-    fn fill_in(&self, context: &Context, order: &mut MemberStep) -> bool {
+    fn fill_in(&self, order: &mut MemberStep) -> bool {
         let MemberStep::Create { group, payload, .. } = order else { return true };
         if *group == GroupId::SYSTEM {
             return true;
         }
         let Some((table, index)) = self.find(*group) else { return false };
-        let is_closed = self.closes_members(context, table.record.id);
+        let is_closed = self.is_closed(table.record.id);
         *payload = member_payload(&table.record, table.partitions.get(index), is_closed);
         true
     }
@@ -91,7 +91,7 @@ impl Placement {
         let mut orders = Vec::new();
         let random_state = &mut context.random_state;
         let goes_on = self.step(now, see, || random::next(random_state), &mut orders);
-        orders.retain_mut(|(_, order)| catalog.fill_in(context, order));
+        orders.retain_mut(|(_, order)| catalog.fill_in(order));
         (orders, goes_on)
     }
 }
@@ -126,19 +126,14 @@ impl SystemState {
     }
 
     /// Queues the writes for up to `SLICE` partition records whose memberships have changed.
-    pub(crate) fn write_members(&mut self, now: Nanos) {
+    pub(crate) fn write_members(&mut self) {
         for _ in 0..SLICE {
             let Some(group) = self.catalog.dirty.pop_first() else { break };
             let Some((table, index)) = self.catalog.find(group) else { continue };
-            if table.is_inline && !self.context.writes_partitions() {
-                self.catalog.inline.dirty.insert(table.record.id);
-                continue;
-            }
             let record = table.partitions.get(index).clone();
             let then = Chosen::Members(group, record.members.slot, record.epoch);
             self.context.write_partition(&record, Some(then));
         }
-        self.write_inline(now);
     }
 
     /// Whether a shard may delete the data of its `member` of the group. `slot` is the log slot of the group's newest

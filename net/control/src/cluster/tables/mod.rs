@@ -3,7 +3,6 @@
 pub(super) mod capacity;
 pub(super) mod catalog;
 pub(super) mod changes;
-pub(super) mod compat;
 pub(super) mod creations;
 pub(super) mod features;
 pub(super) mod homes;

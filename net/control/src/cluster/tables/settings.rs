@@ -3,28 +3,18 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::ids::TableId;
-use forebay_core::table::{Features, TableSettings, TableStatus};
+use forebay_core::table::{TableSettings, TableStatus};
 use forebay_core::transaction::HOME_TABLE;
-use forebay_core::version::ClusterVersion;
 
 use crate::cluster::tables::catalog::Table;
-use crate::cluster::{Chosen, Context, SystemState};
+use crate::cluster::{Chosen, SystemState};
 
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotStored {
-    /// The settings need a newer cluster version than the active one. At the active version, nodes may still run older
-    /// binaries, which would lose these settings when they rewrite the table's item in the system group.
-    TooEarly {
-        /// The active cluster version.
-        active: ClusterVersion,
-        /// The cluster version that the settings need.
-        required: ClusterVersion,
-    },
     /// The table does not exist.
     UnknownTable,
-    /// The table is being created, restored or deleted, or its item in the system group is being migrated from the old
-    /// format, which also contains the table's partitions.
+    /// The table is being created, restored or deleted.
     Busy,
     /// A concurrent change was stored first.
     Conflict,
@@ -55,40 +45,12 @@ impl NotStored {
     }
 }
 
-impl Context {
-    pub(super) fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
-        if settings.features.indexes.iter().any(|it| it.is_vector()) {
-            return self.check_version(ClusterVersion::VECTORS);
-        }
-        if settings.recovery_days().is_some() {
-            return self.check_version(ClusterVersion::RECOVERY_PERIODS);
-        }
-        if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
-            return self.check_version(ClusterVersion::CHANGE_LOG);
-        }
-        let mut indexes = settings.features.indexes.iter();
-        if settings.extended.is_some() || indexes.any(|it| it.schema.is_multi_attribute()) {
-            return self.check_version(ClusterVersion::EXTENDED_SETTINGS);
-        }
-        if settings.features != Features::default() {
-            return self.check_version(ClusterVersion::INDEXES);
-        }
-        self.check_version(match settings.archive_disabled || settings.restore.is_some() {
-            true => ClusterVersion::FEEDS,
-            false => ClusterVersion::TABLE_SETTINGS,
-        })
-    }
-}
-
 impl SystemState {
     /// Returns the table if its settings may be changed now. Fails if the table does not exist, is not active, or is
-    /// being restored. Also fails while the table's item in the system group is being migrated from the old format,
-    /// which also contains the table's partitions.
+    /// being restored.
     pub(crate) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
-        let is_migrating = self.catalog.is_migrating(&self.context);
         let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;
-        let is_changing = table.settings.is_restoring() || (table.is_inline && is_migrating);
-        if table.record.status != TableStatus::Active || is_changing {
+        if table.record.status != TableStatus::Active || table.settings.is_restoring() {
             return Err(NotStored::Busy);
         }
         Ok(table)
@@ -103,7 +65,6 @@ impl SystemState {
         enforced: Option<Capacity>,
         now_micros: u64,
     ) -> Result<bool, NotStored> {
-        self.context.check_stores(&settings)?;
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {

@@ -47,10 +47,8 @@ impl SystemState {
                 self.creations.queue.iter().any(|creation| creation.record.id == reported.table);
             return if begins { SplitVerdict::Later } else { SplitVerdict::Gone };
         };
-        // The shard must report again later if the table is not active. The same holds if the table's item in the
-        // system group still has the old format, which contains the partitions. That item must be migrated to the new
-        // format before a split can be recorded.
-        if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
+        // The shard must report again later if the table is not active.
+        if table.record.status != TableStatus::Active || epoch == 0 {
             return SplitVerdict::Later;
         }
         if is_new && planted::has(Bug::DropUnrecorded) {

@@ -6,6 +6,7 @@ use forebay_dynamodb::auth::{
 
 use super::*;
 use crate::cluster::security::access;
+use crate::cluster::security::keys::AccessKeys;
 
 const DENY: &str = r#"{"Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}"#;
 
@@ -40,27 +41,28 @@ impl World {
 
 #[test]
 fn keys_move_to_their_own_items_even_if_the_leader_changes_midway() {
-    let mut world = World::new(ClusterVersion(16));
-    (0..3).for_each(|it| world.create_key(key(&it.to_string(), it), world.now).unwrap());
+    let mut world = World::new();
+    let keys = Vec::from_iter((0..3).map(|it| key(&it.to_string(), it)));
+    let SystemState { credentials, context, .. } = &mut world.state;
+    let old_item = AccessKeys { keys, ..AccessKeys::default() };
+    credentials.store_keys_item(context, old_item, world.now).unwrap();
     let put = || AccessCommand::PutPolicy { name: "p".to_owned(), text: DENY.to_owned() };
-    assert!(world.access(put()).unwrap_err().contains("cluster version 17"));
     world.turn();
-    world.version = ClusterVersion::POLICIES;
     world.lead_anew();
     access::settle(&mut world.state, world.now);
     world.state.context.writes.truncate(1);
     world.turn();
     world.lead_anew();
-    assert!(!world.state.credentials.has_access_list(&world.state.context));
+    assert!(!world.state.credentials.has_access_list());
     world.access(put()).unwrap();
-    assert!(world.state.credentials.has_access_list(&world.state.context));
+    assert!(world.state.credentials.has_access_list());
     assert_eq!(world.state.credentials.keys(), [&key("0", 0), &key("1", 1), &key("2", 2)]);
     (3..10_000).for_each(|it| world.create_key(key(&it.to_string(), it), world.now).unwrap());
 }
 
 #[test]
 fn policies_stay_while_they_are_attached_and_principals_bind_to_ids() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let grants = Grants { policies: vec!["p".to_owned()], ..Grants::default() };
     let create = || AccessCommand::CreateKey(key("a", 1), grants.clone());
     assert!(world.access(create()).unwrap_err().contains("no policy has the name p"));
@@ -93,7 +95,7 @@ fn policies_stay_while_they_are_attached_and_principals_bind_to_ids() {
 
 #[test]
 fn the_session_key_rotates_daily_keeps_its_predecessor_and_is_never_restored() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let offer = |world: &mut World, byte: u8, hours: u64| {
         world.now = world.now + hours * 3600 * Nanos::PER_SECOND;
         world.access(AccessCommand::OfferSessionKey(Secret::generate(|| byte))).unwrap();
@@ -114,12 +116,12 @@ fn the_session_key_rotates_daily_keeps_its_predecessor_and_is_never_restored() {
         );
     }
     let keys = world.state.credentials.access().get(Entry::SESSION_KEYS).unwrap().clone();
-    assert!(World::new(ClusterVersion::NEWEST).access(AccessCommand::Restore(keys)).is_err());
+    assert!(World::new().access(AccessCommand::Restore(keys)).is_err());
 }
 
 #[test]
 fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let resource = |table: &str| Resource { table: table.to_owned(), is_stream: false };
     let put = |table, is_new| {
         let text = DENY.replace("{\"Effect", "{\"Principal\":\"*\",\"Effect");
@@ -177,7 +179,7 @@ fn a_resource_policy_awaits_its_table_for_a_minute_and_no_namesake_inherits_it()
 
 #[test]
 fn the_list_has_the_tags_of_all_tables_while_a_policy_exists() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let listed = |world: &mut World| {
         access::settle(&mut world.state, world.now);
         world.turn();

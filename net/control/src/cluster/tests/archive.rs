@@ -44,9 +44,7 @@ impl World {
 
 #[test]
 fn settings_can_change_at_any_time_but_the_location_only_after_a_stop() {
-    let early = start(&mut World::new(ClusterVersion(8)), "/a", 35);
-    assert!(early.unwrap_err().contains("finish-upgrade"));
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     assert_eq!(start(&mut world, "/a", 35), Ok(("/a".to_owned(), 35)));
     assert_eq!(start(&mut world, "/a", 90), Ok(("/a".to_owned(), 90)));
     assert_eq!(start(&mut world, "/b", 1), Ok(("/a".to_owned(), 90)));
@@ -55,31 +53,8 @@ fn settings_can_change_at_any_time_but_the_location_only_after_a_stop() {
 }
 
 #[test]
-fn before_version_13_a_deletion_waits_for_the_archive_only_briefly() {
-    let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
-    start(&mut world, "/a", 35).unwrap();
-    for is_flushed in [true, false] {
-        let table = world.create("table", 2);
-        world.settle();
-        world.state.delete(table);
-        world.turn();
-        world.lead_anew();
-        (0..1000).for_each(|_| world.turn());
-        assert_eq!(world.state.archive_state(world.now).deleting, [table.0]);
-        assert_eq!(world.groups.len(), 6, "the replicas still have their feeds");
-        let waited_until = world.now;
-        if is_flushed {
-            world.state.table_flushed(table, world.now);
-        }
-        world.settle();
-        assert!(world.groups.is_empty());
-        assert_eq!(world.now.since(waited_until) < Nanos::PER_SECOND, is_flushed);
-    }
-}
-
-#[test]
 fn a_copy_of_all_nodes_leaves_the_folder_before_it_can_claim_it() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     start(&mut world, "/a", 35).unwrap();
     // Returns whether claims wait, and the number of forks.
     let mut restart = |directories: &[u64], accepts_copy| {
@@ -110,7 +85,7 @@ fn a_copy_of_all_nodes_leaves_the_folder_before_it_can_claim_it() {
 
 #[test]
 fn a_shorter_retention_applies_once_every_nodes_configuration_agrees() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     start(&mut world, "/a", 35).unwrap();
     assert_eq!(start(&mut world, "/a", 1).unwrap().1, 35);
     let mut report = |node: u8, retention_days| {
@@ -129,7 +104,7 @@ fn a_shorter_retention_applies_once_every_nodes_configuration_agrees() {
 
 /// A world with an archive, and a table whose deletion has just begun.
 fn deleting() -> (World, TableId) {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     start(&mut world, "/a", 35).unwrap();
     let table = world.create("table", 2);
     world.settle();
@@ -159,7 +134,7 @@ fn a_deleted_table_waits_for_the_archive_while_its_name_is_free() {
         (world.state.archive_state(world.now).deleting, world.groups.len()),
         (vec![old.0], 9)
     );
-    world.state.table_flushed(old, world.now);
+    world.state.table_flushed(old);
     world.settle();
     assert_eq!(world.state.catalog.named("table").unwrap().id, new);
     assert_eq!((world.groups.len(), world.items.len()), (3, 3));
@@ -167,7 +142,7 @@ fn a_deleted_table_waits_for_the_archive_while_its_name_is_free() {
 
 #[test]
 fn a_deleted_table_keeps_its_name_while_only_log_replicas_confirm_that_a_partition_is_closed() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     start(&mut world, "/a", 35).unwrap();
     let table = world.create("table", 1);
     world.settle();
@@ -211,7 +186,7 @@ fn a_new_leader_completes_a_retirement_and_the_end_of_archiving_drops_the_table(
 fn a_deletion_ends_once_a_partitions_majority_is_removed() {
     let (mut world, table) = deleting();
     world.away = (0..3).map(|node| peer_of(node, ShardId(0))).collect();
-    let mut nodes = topology(ClusterVersion::NEWEST);
+    let mut nodes = topology();
     for (place, deleting) in [(1, vec![table.0]), (2, Vec::new())] {
         nodes = Arc::new(nodes.struck_out(place).unwrap());
         world.state.set_nodes(Arc::clone(&nodes));
@@ -237,7 +212,7 @@ fn a_retired_tables_members_can_be_replaced() {
 
 #[test]
 fn definitions_come_in_pages_and_again_only_if_they_have_changed() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     (0..200).for_each(|number| _ = world.create(&format!("table-{number}"), 1));
     world.settle();
     let known = world.state.archive_state(world.now).generation.unwrap();
@@ -261,7 +236,7 @@ fn a_new_leader_does_not_wait_for_the_flush_of_dropped_partitions() {
     let (mut world, table) = deleting();
     world.turn();
     world.away.insert(peer_of(1, ShardId(0)));
-    world.state.table_flushed(table, world.now);
+    world.state.table_flushed(table);
     (0..10).for_each(|_| world.turn());
     world.lead_anew();
     assert!(world.state.archive_state(world.now).deleting.is_empty());
@@ -280,8 +255,8 @@ fn hold(world: &mut World, table: TableId, id: &str) -> bool {
 }
 
 /// A world with an archive, and a table that is excluded from it.
-fn excluded(version: ClusterVersion) -> (World, TableId) {
-    let mut world = World::new(version);
+fn excluded() -> (World, TableId) {
+    let mut world = World::new();
     start(&mut world, "/a", 35).unwrap();
     let table = world.create("table", 2);
     world.settle();
@@ -294,7 +269,7 @@ fn excluded(version: ClusterVersion) -> (World, TableId) {
 #[test]
 fn an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_secured_or_cancelled()
 {
-    let (mut world, table) = excluded(ClusterVersion::NEWEST);
+    let (mut world, table) = excluded();
     assert!(hold(&mut world, table, "1") && hold(&mut world, table, "2"));
     let secure = HoldCommand::Secure { table: table.0, id: Some("1".to_owned()), time_micros: 5 };
     for (id, command) in [("1", secure), ("2", HoldCommand::Release("2".to_owned()))] {
@@ -313,21 +288,8 @@ fn an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_se
 }
 
 #[test]
-fn before_version_16_a_hold_binds_its_leader_but_is_not_stored() {
-    let (mut world, table) = excluded(ClusterVersion::IDENTITY);
-    let items = world.items.clone();
-    assert!(hold(&mut world, table, "1") && world.check_deletable(table).is_err());
-    let secure = HoldCommand::Secure { table: table.0, id: Some("1".to_owned()), time_micros: 5 };
-    world.hold_command(secure);
-    assert!(world.check_deletable(table).is_err(), "the next leader would lack that time");
-    assert_eq!(world.items, items);
-    world.state.archiving.stop(&mut world.state.context).unwrap();
-    assert_eq!(world.check_deletable(table), Ok(()), "the archive's jobs have ended");
-}
-
-#[test]
 fn full_disks_do_not_drop_a_deleted_table_that_a_backup_still_needs() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     start(&mut world, "/a", 35).unwrap();
     let table = world.create("table", 2);
     world.settle();

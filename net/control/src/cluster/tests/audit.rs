@@ -14,7 +14,7 @@ fn sequences(world: &World) -> Vec<u64> {
 
 #[test]
 fn the_next_leader_files_a_record_that_only_its_change_has_and_drops_the_oldest() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let table = world.create("shop", 1);
     world.settle();
     for sequence in [1, 2, RECORDS_MAX] {
@@ -51,7 +51,7 @@ fn the_end_of_the_last_drain_or_maintenance_carries_its_record() {
         |world| world.maintain(&[2; 16], Nanos(0), Nanos(0)).unwrap(),
     ];
     for end in ends {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         let state = &mut world.state;
         state.drains.set(&state.context, &mut state.placement, [[2; 16]].into());
         state.maintenance.until.insert([2; 16], u64::MAX);

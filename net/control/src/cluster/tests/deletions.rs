@@ -16,7 +16,7 @@ impl World {
 
 #[test]
 fn a_deleted_table_frees_its_name_without_one_node_and_keeps_its_record_until_that_returns() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let old = world.create("table", 1000);
     world.settle();
     world.answers.clear();
@@ -46,25 +46,9 @@ fn a_deleted_table_frees_its_name_without_one_node_and_keeps_its_record_until_th
 }
 
 #[test]
-fn before_version_13_a_deletion_is_answered_without_one_node_but_keeps_the_name() {
-    let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
-    let table = world.create("table", 10);
-    world.settle();
-    world.answers.clear();
-    world.set_absent(&[1]);
-    world.state.delete(table);
-    world.pass_millis(50);
-    assert_eq!(world.answers.len(), 1);
-    assert!(world.state.catalog.named("table").is_some());
-    world.set_absent(&[]);
-    world.settle();
-    assert!(world.items.is_empty() && world.groups.is_empty());
-}
-
-#[test]
 fn an_absent_shard_gets_one_order_at_a_time_and_its_return_or_removal_ends_all_deletions() {
     for is_removed in [false, true] {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         let tables = Vec::from_iter((0..40).map(|it| world.create(&format!("table-{it}"), 1)));
         world.settle();
         world.set_absent(&[2]);
@@ -74,7 +58,7 @@ fn an_absent_shard_gets_one_order_at_a_time_and_its_return_or_removal_ends_all_d
         world.pass_millis(1000);
         assert!((1..=world.away.len()).contains(&world.most), "{} orders at once", world.most);
         match is_removed {
-            true => world.state.set_nodes(topology(world.version).struck_out(2).unwrap().into()),
+            true => world.state.set_nodes(topology().struck_out(2).unwrap().into()),
             false => world.set_absent(&[]),
         }
         world.pass_millis(700);

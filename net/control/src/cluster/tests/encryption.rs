@@ -29,7 +29,7 @@ impl World {
     /// The first of these nodes becomes the leader, and all of them report. Returns the active key.
     fn restart_with(&mut self, nodes: &[NodeEncryption]) -> Option<KeyId> {
         self.turn();
-        self.state = begin(self.version, 2);
+        self.state = begin(2);
         self.state.credentials.node = nodes[0].clone();
         self.load();
         self.report_keys(nodes)
@@ -56,7 +56,7 @@ impl World {
 
 #[test]
 fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let (authority, certificate) = Default::default();
     let tls =
         Some(RegionTls { authority, certificate, key: "PRIVATE".into(), ends_unix_seconds: None });
@@ -92,7 +92,7 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
 #[test]
 fn a_key_becomes_active_while_one_node_stays_silent_but_not_while_two_do_or_one_disagrees() {
     for (files, active) in [(&["1", "1"][..], id("1")), (&["1"], None), (&["1", "1", ""], None)] {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         let nodes = Vec::from_iter(files.iter().copied().map(node));
         world.restart_with(&nodes);
         for second in 1..30 {
@@ -104,7 +104,7 @@ fn a_key_becomes_active_while_one_node_stays_silent_but_not_while_two_do_or_one_
 
 #[test]
 fn a_second_silent_node_does_not_restart_the_wait_for_the_first() {
-    let (mut world, nodes) = (World::new(ClusterVersion::NEWEST), [node("1"), node("1")]);
+    let (mut world, nodes) = (World::new(), [node("1"), node("1")]);
     world.restart_with(&nodes[..1]);
     world.now = world.now + 10 * Nanos::PER_SECOND;
     assert_eq!(world.report_keys(&nodes[..1]), None);
@@ -113,7 +113,7 @@ fn a_second_silent_node_does_not_restart_the_wait_for_the_first() {
 
 #[test]
 fn the_wait_for_one_silent_node_does_not_count_for_another() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.restart_with(&[node("1"), node("2")]);
     // Node 2 has been silent all along, and returns just as node 1 falls silent.
     for _ in 0..30 {
@@ -131,7 +131,7 @@ fn the_wait_for_one_silent_node_does_not_count_for_another() {
 
 #[test]
 fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.restart_with(&["1"; 3].map(node));
     (1..=3).for_each(|seed| world.create_key(key(seed), world.now).unwrap());
     for (file, revoked) in [("", 1), ("2", 2)] {
@@ -172,7 +172,7 @@ fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
 
 #[test]
 fn a_file_without_the_active_key_gets_no_key_activated_until_the_archive_stops() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     super::archive::start(&mut world, "/a", 35).unwrap();
     for (file, active) in [("1", "1"), ("12", "2"), ("1", "2"), ("3", "2")] {
         assert_eq!(world.restart_with(&[file; 3].map(node)), id(active), "{file}");
@@ -183,7 +183,7 @@ fn a_file_without_the_active_key_gets_no_key_activated_until_the_archive_stops()
 
 #[test]
 fn the_report_that_activates_a_key_displaces_no_later_audit_record() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let carried = |state: &mut SystemState, action: &str| {
         state.context.audit.request = Some(crate::audit::Record::new(action, "", ""));
         state.context.bind_request();
@@ -203,17 +203,8 @@ fn the_report_that_activates_a_key_displaces_no_later_audit_record() {
 }
 
 #[test]
-fn nothing_that_an_older_release_cannot_read_is_stored_before_the_upgrade() {
-    let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
-    let nodes = ["1"; 3].map(|it| NodeEncryption { drives_encrypted: true, ..node(it) });
-    assert_eq!(world.restart_with(&nodes), None);
-    world.create_key(key(1), world.now).unwrap();
-    assert!(world.stores_text(&format!(r#""secret":"{}"}}]}}"#, key(1).secret.expose())));
-}
-
-#[test]
 fn drives_count_as_encrypted_from_all_nodes_reports_until_one_denies_it() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     for (drives, expected) in
         [(&[true; 2][..], false), (&[true; 3], true), (&[true], true), (&[true, false], false)]
     {

@@ -3,10 +3,9 @@
 use forebay_core::admission::Capacity;
 use forebay_core::derived::{index_table_name, stream_table_name};
 use forebay_core::table::{
-    Derived, FeatureState, Features, Index, IndexProgress, KeyAttribute, Progress, Projected,
-    Restore, StreamView, Throughput,
+    Derived, FeatureState, Features, Index, IndexProgress, Progress, Projected, Restore,
+    StreamView, Throughput,
 };
-use forebay_core::vector::{Distance, VectorSchema};
 
 use super::*;
 use crate::cluster::LeadershipChange::{TableZones, Zones};
@@ -32,7 +31,7 @@ impl World {
     }
 
     fn with_index() -> (World, TableId) {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         let settings = TableSettings { features: features("price"), ..TableSettings::default() };
         let shop = world.create_shop(settings).unwrap();
         world.settle_derived();
@@ -77,32 +76,10 @@ impl World {
 }
 
 #[test]
-fn features_need_their_cluster_version_and_must_be_valid() {
+fn features_must_be_valid() {
     let declared = |key| TableSettings { features: features(key), ..TableSettings::default() };
-    let (active, required) = (ClusterVersion::FEEDS, ClusterVersion::INDEXES);
-    let early = World::new(active).create_shop(declared("price"));
-    assert_eq!(early, Err(NotStored::TooEarly { active, required }));
-    let invalid = World::new(required).create_shop(declared("id"));
+    let invalid = World::new().create_shop(declared("id"));
     assert!(matches!(invalid, Err(NotStored::Invalid(_))), "{invalid:?}");
-}
-
-#[test]
-fn a_vector_index_needs_version_15() {
-    let mut settings = TableSettings { features: features("price"), ..TableSettings::default() };
-    let schema = VectorSchema {
-        attribute: "v",
-        dimensions: 3,
-        distance: Distance::Cosine,
-        hash: None,
-        filters: &[],
-    };
-    settings.features.indexes[0].schema = schema.to_schema();
-    let (active, required) = (ClusterVersion(14), ClusterVersion(15));
-    assert_eq!(
-        World::new(active).create_shop(settings.clone()),
-        Err(NotStored::TooEarly { active, required })
-    );
-    assert!(World::new(required).create_shop(settings).is_ok());
 }
 
 #[test]
@@ -176,7 +153,7 @@ fn a_restored_table_begins_its_features_anew_when_it_opens() {
     let (source, shop) = World::with_index();
     let job = Some(String::new());
     let restore = Some(Restore { source_table: "old".into(), backup: None, unix_millis: 1, job });
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let settings =
         TableSettings { restore, ..source.state.catalog.settings(shop).unwrap().clone() };
     let copy = world.create_shop(settings).unwrap();
@@ -191,14 +168,8 @@ fn a_restored_table_begins_its_features_anew_when_it_opens() {
 fn throughput_settings_reach_the_index_and_survive_a_released_clients_update() {
     let throughput = Throughput { on_demand_max: [0, 7], warm: [0, 5000], warm_partitions: 5 };
     let mut settings = TableSettings { features: features("price"), ..TableSettings::default() };
-    let mut two_keys = settings.clone();
-    two_keys.features.indexes[0].schema.partition.push(KeyAttribute::new("b", KeyType::S));
     settings.set_throughput(Some("by-key"), throughput);
-    for settings in [settings.clone(), two_keys] {
-        let early = World::new(ClusterVersion::GLOBAL_TABLES).create_shop(settings);
-        assert!(matches!(early, Err(NotStored::TooEarly { .. })), "{early:?}");
-    }
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let shop = world.create_shop(settings).unwrap();
     world.settle_derived();
     world.declare(shop, features("price"), None);
@@ -255,7 +226,7 @@ fn indexes_and_streams_follow_their_tables_leading_zones_also_under_the_next_lea
     let (mut world, _) = World::with_index();
     world.create("other", 1);
     world.settle_derived();
-    let mut list = Topology::clone(&topology(ClusterVersion::NEWEST));
+    let mut list = Topology::clone(&topology());
     for change in [Zones(vec![1]), TableZones("shop".into(), Some(vec![2]))] {
         list = list.with_leadership(&change).unwrap().unwrap();
     }

@@ -10,7 +10,7 @@ fn shards_of(node: usize) -> [Peer; 2] {
 
 #[test]
 fn a_founder_that_declines_is_no_part_of_a_majority() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.declining.extend(shards_of(0));
     world.away.extend(shards_of(1));
     let table = world.create("table", 40);
@@ -24,7 +24,7 @@ fn a_founder_that_declines_is_no_part_of_a_majority() {
 #[test]
 fn a_creation_without_a_quorum_is_cancelled_and_can_be_repeated() {
     for turns in 0..12 {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         world.declining.extend([0, 1].into_iter().flat_map(shards_of));
         world.state.creations.create_home(&mut world.state.context, 1).unwrap();
         (0..turns).for_each(|_| world.turn());
@@ -42,7 +42,7 @@ fn a_creation_without_a_quorum_is_cancelled_and_can_be_repeated() {
 
 #[test]
 fn a_founder_that_loses_its_data_while_the_creation_waits_counts_no_more() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.declining.extend(shards_of(0));
     world.away.extend(shards_of(1));
     world.create("table", 2);

@@ -5,8 +5,8 @@ use forebay_core::transaction::HOME_TABLE;
 
 use super::*;
 
-fn with_home(version: ClusterVersion) -> (World, TableId) {
-    let mut world = World::new(version);
+fn with_home() -> (World, TableId) {
+    let mut world = World::new();
     let id = world.state.creations.create_home(&mut world.state.context, 1).unwrap();
     world.settle();
     (world, id)
@@ -24,7 +24,7 @@ impl World {
 
 #[test]
 fn the_table_stays_until_all_keys_are_drained_and_tokens_have_expired() {
-    let (mut world, old) = with_home(ClusterVersion::NEWEST);
+    let (mut world, old) = with_home();
     world.state.replace_home(old, 1).unwrap();
     world.turn();
     world.lead_anew();
@@ -46,9 +46,9 @@ fn the_table_stays_until_all_keys_are_drained_and_tokens_have_expired() {
 
 #[test]
 fn a_partition_counts_as_lost_only_when_most_of_its_nodes_are_removed() {
-    let (mut world, old) = with_home(ClusterVersion::NEWEST);
+    let (mut world, old) = with_home();
     world.state.replace_home(old, 1).unwrap();
-    let mut nodes = topology(ClusterVersion::NEWEST);
+    let mut nodes = topology();
     for (place, is_kept) in [(1, true), (2, false)] {
         nodes = Arc::new(nodes.struck_out(place).unwrap());
         world.state.set_nodes(Arc::clone(&nodes));
@@ -57,14 +57,8 @@ fn a_partition_counts_as_lost_only_when_most_of_its_nodes_are_removed() {
 }
 
 #[test]
-fn the_table_is_not_replaced_while_a_node_may_run_an_earlier_release() {
-    let (mut world, id) = with_home(ClusterVersion::GLOBAL_TABLES);
-    assert!(matches!(world.state.replace_home(id, 1), Err(NotStored::TooEarly { .. })));
-}
-
-#[test]
 fn a_new_leader_continues_the_drop_without_asking_dropped_partitions() {
-    let (mut world, old) = with_home(ClusterVersion::NEWEST);
+    let (mut world, old) = with_home();
     world.state.replace_home(old, 1).unwrap();
     world.turn();
     world.away.insert(peer_of(1, ShardId(0)));

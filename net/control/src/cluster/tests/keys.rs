@@ -19,7 +19,7 @@ fn key(name: &str, mut seed: u64) -> AccessKey {
 
 #[test]
 fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let mut revision = 0;
     let mut stored = |world: &mut World| {
         assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");
@@ -44,30 +44,13 @@ fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
 }
 
 #[test]
-fn a_key_is_rejected_before_the_upgrade_under_a_taken_name_and_beyond_the_items_size() {
+fn a_key_with_an_invalid_or_taken_name_is_rejected() {
     let error = |world: &mut World, key| {
         world.create_key(key, NOW).err().map_or(String::new(), |it| it.message)
     };
-    assert!(error(&mut World::new(ClusterVersion(7)), key("a", 1)).contains("finish-upgrade"));
-    let mut world = World::new(ClusterVersion(16));
+    let mut world = World::new();
     assert!(error(&mut world, key("a b", 1)).contains("name has 1 to 64"));
     (0..15).for_each(|n| assert_eq!(error(&mut world, key(&n.to_string(), n)), ""));
     assert!(error(&mut world, key("0", 77)).contains("a key named 0 exists"));
-    assert!(error(&mut world, key("last", 77)).contains("400 KB"));
-    assert_eq!(world.state.credentials.access_keys().keys.len(), 15);
-}
-
-#[test]
-fn the_state_machine_requires_the_versions_that_admin_operations_declare() {
-    use crate::admin::{AdminCommand, KeyCommand};
-    let (mut world, node_id) = (World::new(ClusterVersion::FIRST), [1; 16]);
-    let check = |command: AdminCommand, error: String| {
-        assert!(error.contains(&format!("version {} (", command.operation().since)), "{error}");
-    };
-    let error = world.create_key(key("a", 1), NOW).unwrap_err();
-    check(AdminCommand::Keys(KeyCommand::Create(Box::new(key("a", 1)))), error.message);
-    let error = world.drain(&node_id, false).unwrap_err();
-    check(AdminCommand::Drain { node_id, cancel: false }, error);
-    let error = world.maintain(&node_id, NOW, NOW).unwrap_err();
-    check(AdminCommand::Maintenance { node_id, seconds: 0 }, error);
+    assert_eq!(world.state.credentials.keys().len(), 15);
 }

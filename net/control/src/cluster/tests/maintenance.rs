@@ -13,19 +13,15 @@ impl World {
 }
 
 #[test]
-fn maintenance_is_rejected_for_an_unknown_node_and_before_the_upgrade_is_finished() {
-    for (version, node, reason) in
-        [(ClusterVersion::NEWEST, 77, "no such node"), (ClusterVersion::MOVES, 1, "finish-upgrade")]
-    {
-        let mut world = World::new(version);
-        let error = world.maintain(&[node; 16], UNTIL, NOW).unwrap_err();
-        assert!(error.contains(reason) && world.state.context.writes.is_empty(), "{error}");
-    }
+fn maintenance_is_rejected_for_an_unknown_node() {
+    let mut world = World::new();
+    let error = world.maintain(&[77; 16], UNTIL, NOW).unwrap_err();
+    assert!(error.contains("no such node") && world.state.context.writes.is_empty(), "{error}");
 }
 
 #[test]
 fn maintenance_survives_a_leader_change_and_can_be_ended_early() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let announced = |world: &World| world.state.placement.maintenance(NOW).collect::<Vec<_>>();
     (0..2).for_each(|_| world.maintain(&[2; 16], UNTIL, NOW).unwrap());
     assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");

@@ -24,19 +24,8 @@ fn create_closed(world: &mut World) -> Result<TableId, NotStored> {
 }
 
 #[test]
-fn a_restore_and_the_opt_out_need_version_9() {
-    let (active, required) = (ClusterVersion::ACCESS_KEYS, ClusterVersion::FEEDS);
-    let mut world = World::new(active);
-    assert_eq!(create_closed(&mut world), Err(NotStored::TooEarly { active, required }));
-    let source = world.state.catalog.named("source").unwrap().id;
-    let settings = TableSettings { revision: 1, archive_disabled: true, ..Default::default() };
-    let stored = world.state.store_settings(source, settings, None, 1);
-    assert_eq!(stored, Err(NotStored::TooEarly { active, required }));
-}
-
-#[test]
 fn a_table_stays_closed_and_unmetered_until_its_opening_is_chosen() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let copy = create_closed(&mut world).unwrap();
     world.settle();
     world.state.store_job(copy, 0, Some("loading".to_owned()), 1);

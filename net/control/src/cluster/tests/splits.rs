@@ -97,7 +97,7 @@ fn same(real: &Real, found: &Real) {
 #[test]
 fn halves_are_recorded_in_whatever_order_they_are_told() {
     for seed in 0..200 {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         let (table, mut real) = divided(&mut world);
         world.tell_all(&real, seed);
         // Membership changes arrive through the leaders' reports.
@@ -121,12 +121,12 @@ fn halves_are_recorded_in_whatever_order_they_are_told() {
 #[test]
 fn no_key_is_nobodys_whatever_of_a_split_is_written_when_the_lead_changes() {
     for written in 0..12 {
-        let mut world = World::new(ClusterVersion::NEWEST);
+        let mut world = World::new();
         let (table, real) = divided(&mut world);
         for group in real.keys().rev() {
             world.state.divided(real[group].clone());
         }
-        world.state.write_members(world.now);
+        world.state.write_members();
         for _ in 0..written {
             let Some(Write { key, item, .. }) = world.state.context.next_write() else { break };
             world.items.insert(key.as_bytes().to_vec(), item.expect("a partition"));
@@ -144,7 +144,7 @@ fn no_key_is_nobodys_whatever_of_a_split_is_written_when_the_lead_changes() {
 
 #[test]
 fn a_half_does_not_weigh_what_the_whole_did() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let table = world.create("table", 1);
     world.settle();
     let mut real = world.real(table);
@@ -165,7 +165,7 @@ fn a_half_does_not_weigh_what_the_whole_did() {
 
 #[test]
 fn members_of_a_child_are_left_alone_until_it_is_recorded() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let (table, mut real) = (world.create("table", 1), Real::new());
     world.settle();
     real.extend(world.real(table));
@@ -189,7 +189,7 @@ fn members_of_a_child_are_left_alone_until_it_is_recorded() {
 
 #[test]
 fn a_deletion_covers_groups_that_were_never_recorded_and_spares_a_new_table_of_the_name() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let (old, real) = divided(&mut world);
     // One unrecorded group has a member on a shard where the table has no other.
     let never = *real.keys().find(|group| world.state.catalog.table_of(**group).is_none()).unwrap();
@@ -211,7 +211,7 @@ fn a_deletion_covers_groups_that_were_never_recorded_and_spares_a_new_table_of_t
 
 #[test]
 fn founders_that_were_away_are_asked_for_whatever_divides_meanwhile() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     world.away.extend([peer_of(2, ShardId(0)), peer_of(2, ShardId(1))]);
     let table = world.create("table", 100);
     (0..100).for_each(|_| world.turn());
@@ -231,7 +231,7 @@ fn founders_that_were_away_are_asked_for_whatever_divides_meanwhile() {
 
 #[test]
 fn a_shard_without_its_member_of_a_child_is_never_told_to_found_one() {
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new();
     let away = peer_of(2, ShardId(0));
     world.away.insert(away);
     let table = world.create("table", 30);

@@ -126,24 +126,15 @@ fn a_wrong_greeting_is_refused_by_name_and_counted() {
 }
 
 #[test]
-fn a_peer_that_knows_no_newer_version_is_cut_off_when_that_begins() {
+fn a_peer_that_knows_only_older_versions_is_rejected() {
     let mut world = world();
-    let first = Hello { protocol_newest: 1, ..hello() };
-    let wire = world.connect_stranger(0);
-    world.stranger_sends(wire, &bytes_of(&first));
-    world.run_for(20 * MILLI);
-    let links = &mut world.nodes[0].links;
-    assert!(links.is_up(Peer(2)));
-    assert_eq!(links.shown(Peer(2)), Some(ClusterVersion::FIRST));
-    assert_eq!(links.shown(Peer(1)), Some(ClusterVersion::NEWEST));
-    links.set_version(ClusterVersion::NEWEST, Nanos(world.now));
-    // Until the shell's next turn.
-    world.run_for(150 * MILLI);
-    assert!(world.stranger_heard(wire).1 && !world.nodes[0].links.is_up(Peer(2)));
-    let (answer, _) = say(&mut world, &bytes_of(&Hello { dial: 2, ..first }));
+    let protocol_newest = ClusterVersion::OLDEST.protocol() - 1;
+    let old = Hello { protocol_oldest: 1, protocol_newest, ..hello() };
+    let (answer, _) = say(&mut world, &bytes_of(&old));
     assert_eq!(refusal_in(&answer), Some(HelloRefusal::VersionTooOld));
+    assert_eq!(world.nodes[0].links.shown(Peer(1)), Some(ClusterVersion::NEWEST));
     check_unharmed(&world);
-    let (answer, closed) = say(&mut world, &bytes_of(&Hello { dial: 3, ..hello() }));
+    let (answer, closed) = say(&mut world, &bytes_of(&Hello { dial: 2, ..hello() }));
     assert!(!closed && refusal_in(&answer).is_none());
 }
 

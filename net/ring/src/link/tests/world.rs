@@ -44,7 +44,7 @@ pub(super) fn identity(node: usize, incarnation: u64) -> Identity {
         az: node as u16,
         incarnation,
         authentication: Authentication::Dev,
-        version: ClusterVersion::FIRST,
+        version: ClusterVersion::OLDEST,
     }
 }
 

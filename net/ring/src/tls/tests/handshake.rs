@@ -4,8 +4,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_client::tls::Credentials;
 use forebay_core::message::peer::{HelloRefusal, KeepAlive, PeerFrame, decode};
+use forebay_wire::tls::Credentials;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::sign::CertifiedKey;

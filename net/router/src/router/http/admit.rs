@@ -5,11 +5,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use forebay_client::availability::Outcome;
 use forebay_core::message::Kind;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::RetryIds;
 use forebay_dynamodb::http::{Framing, Request, Response};
+use forebay_wire::availability::Outcome;
 
 use super::door::{Shortage, TURN_POLLS, Verdict};
 use super::{Http, TURN_BYTES, out_of_memory};

@@ -149,6 +149,7 @@ impl Http {
     }
 
     /// Whether the connection's call is a PutItem, an UpdateItem or a DeleteItem.
+    #[cfg(test)]
     pub(super) fn writes_one_item(&mut self, conn: ConnId) -> bool {
         self.get(conn).and_then(|it| it.begun).is_some_and(|it| it.writes_one_item())
     }

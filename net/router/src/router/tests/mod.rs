@@ -1,7 +1,6 @@
 //! The machine by itself: what it sends where, what it never sends twice, and what it says when it cannot.
 
 mod discovery;
-mod envelopes;
 mod http;
 mod identity;
 mod overload;
@@ -20,7 +19,7 @@ use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     AdminRequest, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedDescribeNodeReply,
     ArchivedGetReply, BatchGetRequest, BatchOperation, BatchWriteRequest, DescribeNodeRequest,
-    DescribeTableRequest, ErrorCode, GetRequest, Kind, compat,
+    DescribeTableRequest, ErrorCode, GetRequest, Kind,
 };
 use forebay_core::routing::KeyRange;
 use forebay_core::testing::or_soak;
@@ -308,15 +307,11 @@ fn what_the_parts_of_a_batch_consumed_is_added_up() {
     world.run_until_answered([1, 2]);
     assert_eq!(world.metrics().batches_divided.get(), 2);
     for (id, halves) in [(1, 20), (2, 25)] {
-        let Reply { kind, version, payload } = &world.replies[&id];
-        let (_, archive, envelope) = compat::read(*kind, *version, id, payload).unwrap();
-        assert_eq!(envelope.consumed, Some(Units { halves }));
-        // What stands before it is the same as ever.
-        let mut reply = SendBuf::new();
-        reply.extend_from_slice(archive);
+        let Reply { payload: reply, consumed, .. } = &world.replies[&id];
+        assert_eq!(*consumed, Some(Units { halves }));
         match id {
-            1 => assert!(keys::message::<ArchivedBatchWriteReply>(&reply).is_ok()),
-            _ => assert!(keys::message::<ArchivedBatchGetReply<'_>>(&reply).is_ok()),
+            1 => assert!(keys::message::<ArchivedBatchWriteReply>(reply).is_ok()),
+            _ => assert!(keys::message::<ArchivedBatchGetReply<'_>>(reply).is_ok()),
         }
     }
 }

@@ -7,8 +7,8 @@ use super::super::*;
 #[derive(Clone, Debug)]
 pub(super) struct Reply {
     pub(super) kind: u16,
-    pub(super) version: u16,
     pub(super) payload: SendBuf,
+    pub(super) consumed: Option<forebay_core::admission::Units>,
 }
 
 impl Reply {

@@ -37,7 +37,7 @@ fn call(world: &mut World, requests: Vec<u8>, millis: u64) -> (Vec<u16>, usize) 
 /// A world whose shard has just throttled a write.
 fn overloaded(overload: Overload) -> World {
     let mut world = World::new(1, 3, 1, None);
-    (world.guard.knows_stamps, world.overload) = (true, Some(overload));
+    world.overload = Some(overload);
     assert_eq!(call(&mut world, put("users", 0), 50).0, [400]);
     world
 }
@@ -45,7 +45,6 @@ fn overloaded(overload: Overload) -> World {
 #[test]
 fn without_a_leader_a_first_attempt_had_no_effect_and_a_retry_has_an_unknown_outcome() {
     let mut world = World::new(1, 3, 1, None);
-    world.guard.knows_stamps = true;
     let conn = world.connect_http();
     world.guard.is_electing = true;
     world.send_http(conn, [attempt(1, 1), attempt(2, 2)].concat());
@@ -91,43 +90,6 @@ fn lookups_that_wait_for_a_silent_leader_leave_space_for_first_attempts() {
     world.run_for(100 * MILLI);
     assert_eq!(world.router.requests.count(), REQUESTS_MAX / 2);
     assert_eq!(world.take_statuses(retries[retries.len() - 1].0), [500]);
-}
-
-#[test]
-fn a_retry_without_a_leader_gets_status_503_until_the_upgrade_is_finished() {
-    let mut world = World::new(1, 3, 1, None);
-    // The router cannot rule out that the upgrade was finished meanwhile, so a batch's items are never unprocessed.
-    for (is_finished, idle_millis, statuses) in
-        [(false, 62_000, [500, 500]), (false, 5_000, [503, 500]), (true, 5_000, [500, 500])]
-    {
-        world.guard.knows_stamps = is_finished;
-        assert_eq!(call(&mut world, put("users", 0), idle_millis).0, [200]);
-        world.guard.is_electing = true;
-        assert_eq!(call(&mut world, [attempt(1, 2), batch(2, 2)].concat(), 21_000).0, statuses);
-        world.guard.is_electing = false;
-    }
-}
-
-#[test]
-fn a_retried_batch_gets_status_503_if_a_shard_refuses_a_stamp_while_it_waits() {
-    let mut world = World::new(1, 3, 1, None);
-    let conn = world.connect_http();
-    world.guard.is_electing = true;
-    world.send_http(conn, batch(1, 2));
-    world.run_for(2_000 * MILLI);
-    call(&mut world, post("DeleteItem", r#"{"TableName":"users","Key":{"k":{"S":"1"}}}"#), 9_000);
-    assert_eq!(world.take_statuses(conn), [503]);
-}
-
-#[test]
-fn shards_that_refuse_stamps_get_each_attempt_without_one() {
-    let mut world = World::new(1, 3, 1, None);
-    let conn = world.connect_http();
-    for number in 1..=2 {
-        world.send_http(conn, attempt(1, number));
-        world.run_for(2_000 * MILLI);
-    }
-    assert_eq!((world.take_statuses(conn), world.written[&1]), (vec![200, 200], 2));
 }
 
 forebay_core::catches! {

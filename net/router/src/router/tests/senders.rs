@@ -1,8 +1,9 @@
 //! Which requests carry their client's identity.
 
-use forebay_core::message::compat::{STAMPED, TABLES_LOADING, TAGGED};
-use forebay_core::message::{AdminReply, ArchivedAdminRequest, GrantsRequest};
-use forebay_core::retry::{Absent, LeaderTerm, Stamp};
+use forebay_core::message::{
+    AdminReply, ArchivedAdminRequest, Envelope, ErrorCause, GrantsRequest, TABLES_LOADING,
+};
+use forebay_core::retry::{Absent, LeaderTerm};
 
 use super::*;
 use crate::admin::{AdminAnswer, AdminCommand};
@@ -13,14 +14,11 @@ use crate::router::refusal::Refusal;
 /// What the world's nodes know of identities.
 #[derive(Default)]
 pub(super) struct Guard {
-    /// Otherwise the shards refuse stamped writes, as before cluster version 16.
-    pub(super) knows_stamps: bool,
     /// No write finds a leader. A Delete's stamp is still checked, as another partition's leader would.
     pub(super) is_electing: bool,
     /// The size of each lookup of a write's id. None finds its id.
     pub(super) lookups: Vec<usize>,
-    /// None: they are of an earlier release.
-    policy: Option<Policy>,
+    policy: Policy,
     /// Of each request that they have served: whether it had a tag.
     tagged: Vec<bool>,
     /// The ports of the shards that were reported as unreachable.
@@ -34,10 +32,14 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// The request without its tag, unless it is answered here.
-    pub(super) fn pass<'a>(&mut self, frame: &Frame<'a>, out: &mut SendBuf) -> Option<Frame<'a>> {
-        let (is_tagged, is_poll) =
-            (frame.message_version >= TAGGED, frame.kind == Kind::Admin as u16);
+    /// Returns whether the request is still to be served, and was not answered here.
+    pub(super) fn pass(
+        &mut self,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+        out: &mut SendBuf,
+    ) -> bool {
+        let is_poll = frame.kind == Kind::Admin as u16;
         if is_poll
             && let Some(request) = frame.message::<ArchivedAdminRequest<'_>>()
             && let Ok(AdminCommand::Unreachable { shards, .. }) =
@@ -47,67 +49,46 @@ impl Guard {
             let running = shards.into_iter().filter(|_| self.are_running).collect();
             let answer = &serde_json::to_vec(&AdminAnswer::Running(running)).unwrap();
             frame::append(out, frame.correlation, &AdminReply { answer });
-            return None;
+            return false;
         }
         if frame.kind == Kind::DescribeTable as u16 && self.loading > 0 {
             self.loading -= 1;
             let refusal = Refusal::constant(ErrorCode::Overloaded, TABLES_LOADING);
-            frame::append(out, frame.correlation, &refusal.reply());
-            return None;
+            let error = (&refusal.reply(), ErrorCause::TablesLoading.into());
+            frame::append_error(out, frame.correlation, error);
+            return false;
         }
         if frame.kind == Kind::Put as u16 && std::mem::take(&mut self.stops) {
             frame::append(out, 0, &Refusal::constant(ErrorCode::ShuttingDown, "").reply());
-            return None;
+            return false;
         }
-        let is_unstamped_delete =
-            frame.kind == Kind::Delete as u16 && frame.message_version & STAMPED == 0;
+        let is_unstamped_delete = frame.kind == Kind::Delete as u16 && envelope.stamp.is_none();
         if self.is_electing && (frame.kind == Kind::Put as u16 || is_unstamped_delete) {
             let refusal = Refusal::constant(ErrorCode::NotLeader, "").retry_after(20 * MILLI);
             frame::append(out, frame.correlation, &refusal.reply());
-            return None;
+            return false;
         }
-        if frame.message_version & STAMPED != 0 && !self.knows_stamps {
-            frame::append(
-                out,
-                frame.correlation,
-                &Refusal::constant(ErrorCode::UnsupportedVersion, "").reply(),
-            );
-            return None;
-        }
-        if frame.message_version & STAMPED != 0
-            && Stamp::from_bytes(frame.payload.first_chunk().unwrap()).term == LeaderTerm::NONE
-        {
+        if envelope.stamp.is_some_and(|it| it.term == LeaderTerm::NONE) {
             self.lookups.push(frame.payload.len());
-            let (start, term) = (frame::begin(out), LeaderTerm { epoch: 1, ..LeaderTerm::NONE });
-            out.extend_from_slice(&Absent { term, complete_nanos: 0 }.to_bytes());
-            frame::seal(out, start, Kind::WriteReply as u16, STAMPED, frame.correlation);
-            return None;
+            let term = LeaderTerm { epoch: 1, ..LeaderTerm::NONE };
+            let envelope =
+                Envelope { absent: Some(Absent { term, complete_nanos: 0 }), ..Envelope::EMPTY };
+            let (kind, correlation) = (Kind::WriteReply as u16, frame.correlation);
+            frame::append_payload(
+                out,
+                frame::Header { kind, version: 1, correlation },
+                &envelope,
+                |_| {},
+            );
+            return false;
         }
-        match &self.policy {
-            None if is_tagged || is_poll => {
-                frame::append(
-                    out,
-                    frame.correlation,
-                    &Refusal::constant(ErrorCode::UnsupportedVersion, "").reply(),
-                );
-            }
-            Some(policy) if is_poll => {
-                let answer = &serde_json::to_vec(&AdminAnswer::Rights(policy.clone())).unwrap();
-                frame::append(out, frame.correlation, &AdminReply { answer });
-            }
-            _ => {
-                self.tagged.push(is_tagged);
-                let length = frame.payload.last_chunk().filter(|_| is_tagged);
-                let tag_bytes = length.map_or(0, |it| 2 + usize::from(u16::from_le_bytes(*it)));
-                let payload = &frame.payload[..frame.payload.len() - tag_bytes];
-                return Some(Frame {
-                    payload,
-                    message_version: frame.message_version & !TAGGED,
-                    ..*frame
-                });
-            }
+        if is_poll {
+            let answer = &serde_json::to_vec(&AdminAnswer::Rights(self.policy.clone())).unwrap();
+            frame::append(out, frame.correlation, &AdminReply { answer });
+            return false;
         }
-        None
+        self.tagged.push(envelope.tag.is_some());
+        true
     }
 }
 
@@ -126,14 +107,8 @@ fn only_a_client_that_is_known_to_be_unrestricted_goes_without_tags() {
     };
     let publish = |world: &mut World, revision, limit: Option<Limit>| {
         let certificates = limit.map(|it| ("client.app".to_owned(), it)).into_iter().collect();
-        world.guard.policy = Some(Policy { revision, certificates });
+        world.guard.policy = Policy { revision, certificates };
     };
-    assert_eq!(
-        write(&mut world, 1),
-        [false; 4],
-        "older nodes get each part again, without its tag"
-    );
-    world.run_for(2000 * MILLI);
     publish(&mut world, 1, None);
     assert_eq!(write(&mut world, 2), [true; 4], "the policy is not known");
     world.run_for(300 * MILLI);
@@ -141,14 +116,6 @@ fn only_a_client_that_is_known_to_be_unrestricted_goes_without_tags() {
     publish(&mut world, 2, Some(Limit::Restricted(Default::default())));
     world.run_for(1100 * MILLI);
     assert_eq!(write(&mut world, 4), [true; 4]);
-
-    world.guard.policy = None;
-    for id in [6, 7] {
-        let operations = vec![BatchOperation { delete: false, bytes: &items[0] }];
-        world.ask(id, &BatchWriteRequest { table: TABLE, epoch: 0, operations });
-        world.run_until_answered([id]);
-        assert!(world.guard.tagged.is_empty(), "no node's response lifts a restriction");
-    }
 
     world.ask(5, &GrantsRequest { server: 1, nodes: 0, grants: Vec::new(), crowded: Vec::new() });
     world.run_until_answered([5]);

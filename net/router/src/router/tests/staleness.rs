@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use forebay_core::admission::Units;
 use forebay_core::message::{
-    ArchivedEventual, EVENTUAL_VERSION, Encoding, Envelope, ErrorCode, GetReply, GetRequest, Kind,
-    Lag, Lagging, PageReply, QueryRequest, Report, ScanRequest, compat,
+    ArchivedEventual, EVENTUAL_VERSION, Envelope, ErrorCode, GetReply, GetRequest, Kind, Lag,
+    Lagging, PageReply, QueryRequest, Report, ScanRequest,
 };
 
 use super::http::post;
@@ -42,10 +42,14 @@ pub(super) struct Replicas {
 
 impl Replicas {
     /// Responds to a read with a limit, or to a Put for the deleted table. Returns false for any other request.
-    pub(super) fn serve(&mut self, node: usize, frame: &Frame<'_>, out: &mut SendBuf) -> bool {
+    pub(super) fn serve(
+        &mut self,
+        node: usize,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+        out: &mut SendBuf,
+    ) -> bool {
         let (kind, correlation) = (Kind::from_wire(frame.kind), frame.correlation);
-        let (layout, _, envelope) =
-            compat::read(frame.kind, frame.message_version, correlation, frame.payload).unwrap();
         if self.is_table_deleted && kind == Some(Kind::Put) {
             let has_table = self.stale.contains(&node);
             let code = if has_table { ErrorCode::NotLeader } else { ErrorCode::UnknownTable };
@@ -53,7 +57,7 @@ impl Replicas {
             return true;
         }
         let limit = match kind {
-            _ if layout != EVENTUAL_VERSION => return false,
+            _ if frame.message_version != EVENTUAL_VERSION => return false,
             Some(Kind::Get) => frame
                 .message::<ArchivedEventual<GetRequest<'_>>>()
                 .map(|it| it.staleness_max_millis),
@@ -71,7 +75,8 @@ impl Replicas {
             _ if self.stale.contains(&node) => say(out, correlation, ErrorCode::TooStale),
             _ if self.is_table_deleted => say(out, correlation, ErrorCode::UnknownTable),
             Some(Kind::Get) if envelope.report == Report::Table => {
-                frame::append_consumed(out, correlation, &absent, Units::ZERO)
+                let envelope = Envelope { consumed: Some(Units::ZERO), ..Envelope::EMPTY };
+                frame::append_with(out, correlation, &envelope, &absent)
             }
             Some(Kind::Get) => frame::append(out, correlation, &absent),
             _ => {
@@ -83,7 +88,7 @@ impl Replicas {
                     next_hash: None,
                 };
                 let envelope = Envelope { bytes_read: Some(0), ..Envelope::EMPTY };
-                frame::append_with(out, Encoding::Released, correlation, &envelope, &page);
+                frame::append_with(out, correlation, &envelope, &page);
             }
         }
         true

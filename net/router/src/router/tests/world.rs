@@ -19,9 +19,9 @@ use forebay_core::message::transact::{Address, Commitment, Step, TransactReply, 
 use forebay_core::message::{
     AdminReply, AnswerState, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
     ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest, BatchGetReply, BatchWriteReply,
-    ErrorCode, ErrorReply, GetReply, IdentityReply, Kind, ListTablesReply, LookupReply, Message,
-    NotLeaderReply, PutRequest, Question, ReturnValues, RouteAnswer, TableReply, WriteReply,
-    compat,
+    Envelope, ErrorCode, ErrorDetail, ErrorReply, GetReply, IdentityReply, Kind, ListTablesReply,
+    LookupReply, Message, NotLeaderReply, OwnedEnvelope, PutRequest, Question, Report,
+    ReturnValues, RouteAnswer, TableReply, WriteReply,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -114,7 +114,6 @@ pub(super) struct World {
     pub(super) is_system_down: bool,
     pub(super) overload: Option<Overload>,
     pub(super) replicas: super::staleness::Replicas,
-    pub(super) release: super::envelopes::Release,
     pub(super) guard: super::senders::Guard,
     /// The most requests that one turn has begun.
     pub(super) turn_requests_max: usize,
@@ -145,7 +144,7 @@ pub(super) struct World {
 }
 
 pub(super) fn cluster(number: u8) -> ClusterIdentity {
-    ClusterIdentity { is_upgraded: true, ..ClusterIdentity::of(ClusterId([number; 16])) }
+    ClusterIdentity::of(ClusterId([number; 16]))
 }
 
 pub(super) fn address(node: usize) -> SocketAddr {
@@ -200,7 +199,6 @@ impl World {
             is_system_down: false,
             overload: None,
             replicas: Default::default(),
-            release: Default::default(),
             guard: Default::default(),
             turn_requests_max: 0,
             mute: HashSet::new(),
@@ -443,25 +441,28 @@ impl World {
 
         let mut frames = Vec::new();
         inbox
-            .receive_arrivals(bytes, true, |arrival| {
-                frames.push(self.release.receive(arrival));
-                true
+            .receive_opened(bytes, |frame, envelope| {
+                let mut payload = SendBuf::new();
+                payload.extend_from_slice(frame.payload);
+                let header = (frame.kind, frame.message_version, frame.correlation);
+                frames.push((header, payload, OwnedEnvelope::from(envelope)));
             })
             .expect("the router speaks the protocol");
         self.conns.get_mut(&conn).unwrap().1 = inbox;
-        for (kind, message_version, correlation, payload) in frames {
+        for ((kind, message_version, correlation), payload, envelope) in frames {
+            let envelope = envelope.get();
             let frame =
                 Frame { kind, message_version, correlation, payload: &payload, frame_bytes: 0 };
             match end {
                 End::Client => {
-                    let before = self
-                        .replies
-                        .insert(correlation, Reply { kind, version: message_version, payload });
+                    let consumed = envelope.consumed;
+                    let before =
+                        self.replies.insert(correlation, Reply { kind, payload, consumed });
                     assert!(before.is_none(), "{correlation} was answered twice");
                 }
                 End::Http => unreachable!("its bytes are no frames"),
                 End::Node(node) if self.mute.contains(&node) => {}
-                End::Node(node) => self.serve(node, &frame, &mut out),
+                End::Node(node) => self.serve(node, &frame, &envelope, &mut out),
                 End::Memds(server) if correlation == SIGN_OF_LIFE => {
                     self.identify(memds_address(server), &mut out)
                 }
@@ -589,25 +590,44 @@ impl World {
         let node = super::paths::description(at);
         let identity = self.strangers.get(&at).cloned().unwrap_or(Some(cluster(1)));
         match identity.map(Affiliation::Cluster) {
-            Some(affiliation) => self.release.identify(out, &IdentityReply { node, affiliation }),
+            Some(affiliation) => {
+                let envelope = Envelope { accepts_offer: true, ..Envelope::EMPTY };
+                frame::append_with(
+                    out,
+                    SIGN_OF_LIFE,
+                    &envelope,
+                    &IdentityReply { node, affiliation },
+                )
+            }
             None => frame::append(out, SIGN_OF_LIFE, &node),
         }
     }
 
-    fn serve(&mut self, node: usize, frame: &Frame<'_>, out: &mut SendBuf) {
+    fn serve(
+        &mut self,
+        node: usize,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+        out: &mut SendBuf,
+    ) {
         let correlation = frame.correlation;
         if correlation == SIGN_OF_LIFE {
             return self.identify(address(node), out);
         }
-        let Some(frame) = &self.guard.pass(frame, out) else { return };
+        if !self.guard.pass(frame, envelope, out) {
+            return;
+        }
         match Kind::from_wire(frame.kind).unwrap() {
-            _ if self.replicas.serve(node, frame, out) => {}
+            _ if self.replicas.serve(node, frame, envelope, out) => {}
             Kind::Put
-                if self.overload.is_some_and(|it| {
-                    it == Overload::IsFull || correlation & compat::SHEDDABLE != 0
-                }) =>
+                if self
+                    .overload
+                    .is_some_and(|it| it == Overload::IsFull || envelope.is_sheddable) =>
             {
-                self.release.shed(out, correlation)
+                // The delay is that of `write_queue_milliseconds = 30000`.
+                let (code, retry_after_micros) = (ErrorCode::Overloaded as u16, 7_500_000);
+                let error = ErrorReply { code, retry_after_micros, message: "shed", item: None };
+                frame::append_error(out, correlation, (&error, ErrorDetail::SHED))
             }
             Kind::Put => {
                 let put = frame.message::<ArchivedPutRequest<'_>>().unwrap();
@@ -637,7 +657,12 @@ impl World {
                     self.write(&self.key_of(&operation.bytes), &operation.bytes);
                 }
                 let outcomes = vec![0; batch.operations.len()];
-                say_consumed(out, frame, &BatchWriteReply { outcomes }, batch.operations.len());
+                say_consumed(
+                    out,
+                    (frame, envelope),
+                    &BatchWriteReply { outcomes },
+                    batch.operations.len(),
+                );
             }
             Kind::BatchGet => {
                 let batch = frame.message::<ArchivedBatchGetRequest<'_>>().unwrap();
@@ -651,7 +676,12 @@ impl World {
                     items.extend_from_slice(&(item.len() as u32).to_le_bytes());
                     items.extend_from_slice(item);
                 }
-                say_consumed(out, frame, &BatchGetReply { items: &items }, batch.keys.len());
+                say_consumed(
+                    out,
+                    (frame, envelope),
+                    &BatchGetReply { items: &items },
+                    batch.keys.len(),
+                );
             }
             Kind::Transact => {
                 let request = rkyv::from_bytes::<_, rkyv::rancor::Failure>(frame.payload);
@@ -713,7 +743,8 @@ impl World {
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
         let mut out = SendBuf::new();
-        frame::append_asking(&mut out, correlation, message);
+        let envelope = Envelope { report: Report::Table, ..Envelope::EMPTY };
+        frame::append_with(&mut out, correlation, &envelope, message);
         self.arrive(self.client, What::ToRouter(self.client, out.to_vec()));
     }
 
@@ -750,17 +781,16 @@ pub(super) fn item(key: &str, id: u64) -> Item {
 }
 
 /// Answers a batch; each of its items costs half a unit.
-fn say_consumed<M>(out: &mut SendBuf, asked: &Frame<'_>, reply: &M, items: usize)
-where
+fn say_consumed<M>(
+    out: &mut SendBuf,
+    (asked, envelope): (&Frame<'_>, &Envelope<'_>),
+    reply: &M,
+    items: usize,
+) where
     M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
 {
-    match matches!(asked.message_version, 3 | 4) {
-        true => {
-            let consumed = Units { halves: items as u64 };
-            frame::append_consumed(out, asked.correlation, reply, consumed);
-        }
-        false => frame::append(out, asked.correlation, reply),
-    }
+    let consumed = (envelope.report == Report::Table).then_some(Units { halves: items as u64 });
+    frame::append_with(out, asked.correlation, &Envelope { consumed, ..Envelope::EMPTY }, reply);
 }
 
 pub(super) fn say(out: &mut SendBuf, correlation: u64, code: ErrorCode) {

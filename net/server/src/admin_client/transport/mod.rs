@@ -140,9 +140,9 @@ impl Nodes {
         Ok((shard, node))
     }
 
-    /// The id of the cluster in use, unless a rollback could make its nodes anonymous again.
+    /// The id of the cluster in use.
     pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.links.guard.current().identity().filter(|it| it.is_upgraded).map(|it| it.id)
+        self.links.guard.current().id()
     }
 
     /// Refreshes the list in the background, until it is dropped.

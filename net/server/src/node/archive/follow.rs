@@ -47,8 +47,6 @@ pub(super) struct Follower {
     retention_days: Option<u32>,
     /// The cluster has answered the offer of the node's section.
     has_offered: bool,
-    /// [`ArchiveSettings::full_read_days`] of the node's section, until the cluster's version can store it.
-    withheld_days: Option<u32>,
     /// With the node's description of itself when it named that leader. None after a failure.
     leader: Option<(Connection, NodeDescription)>,
     workers: Option<Workers>,
@@ -77,7 +75,6 @@ impl Follower {
             keys: Keys { keyring, active: None },
             retention_days: None,
             has_offered: false,
-            withheld_days: None,
             leader: None,
             workers: None,
             checker: None,
@@ -136,15 +133,6 @@ impl Follower {
         let state = leader.ask_archive(ArchiveCommand::Report(report))?;
         if node.clustered {
             self.definitions.update(&mut leader, &state)?;
-        }
-        if let Some(own) = &mut self.config.settings {
-            if !state.catalogs_backups {
-                self.withheld_days = own.full_read_days.take().or(self.withheld_days);
-            } else if let Some(days) = self.withheld_days.take() {
-                // An archive that was stopped meanwhile stays stopped.
-                (own.full_read_days, self.has_offered) =
-                    (Some(days), !state.archive.as_ref().is_some_and(|it| it.is_on));
-            }
         }
         let ArchiveState { archive, deleting, encryption, .. } = state;
         self.keys.active = encryption.key;

@@ -14,9 +14,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{
-    AdminAnswer, AdminCommand, Issued, NodeDescription, Pairing, Pairings, RegionCommand, RegionTls,
+    AdminAnswer, AdminCommand, Issued, Pairing, Pairings, RegionCommand, RegionTls,
 };
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::tls::{REGION_PREFIX, certificates_in, is_older, validities};
@@ -60,7 +59,7 @@ async fn round(
     let expiry =
         |(name, it): (&String, &Pairing)| Some((name.clone(), it.tls.as_ref()?.ends_unix_seconds?));
     report.set_certificates(peers.iter().filter_map(expiry).collect());
-    own.refresh().await.ok().filter(has_updates)?;
+    own.refresh().await.ok()?;
     regions.retain(|name, it| peers.get(name).is_some_and(|pairing| it.serves(pairing)));
     for (name, pairing) in &peers {
         if !regions.contains_key(name)
@@ -81,10 +80,6 @@ async fn round(
     };
     join_all(regions.iter().map(&update)).await;
     Some(())
-}
-
-fn has_updates(node: &NodeDescription) -> bool {
-    node.topology.as_ref().map_or(node.knows, |it| it.version) >= ClusterVersion::PAIRING_UPDATES
 }
 
 async fn ask(nodes: &Rc<Nodes>, command: RegionCommand) -> Option<Pairings> {
@@ -108,7 +103,7 @@ fn read_issued(authority: &Path, region: &str) -> Option<Issued> {
 async fn learn(region: &Region, own_name: &str, pairing: &mut Pairing) -> Option<()> {
     let node = region.nodes.refresh().await.ok()?;
     pairing.current_nodes = node_names(&node);
-    let current = pairing.tls.clone().filter(|_| has_updates(&node))?;
+    let current = pairing.tls.clone()?;
     let mut offer = ask(&region.nodes, RegionCommand::Issued(own_name.to_owned())).await?;
     for tls in successors(&current, offer.peers.remove(own_name)?.issued?) {
         let candidate = Pairing { tls: Some(tls), ..pairing.clone() };

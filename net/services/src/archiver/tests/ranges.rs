@@ -1,4 +1,4 @@
-//! Snapshots in ranges, pins, and history that vanishes: all that needs cluster version 15.
+//! Snapshots in ranges, pins, and history that vanishes.
 
 use futures_util::future::join;
 

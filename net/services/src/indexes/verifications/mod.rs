@@ -15,7 +15,7 @@ use forebay_core::plural::counted;
 use forebay_core::table::{IndexState, Progress, to_json};
 use futures_util::future::join;
 
-use super::verify::{LOOKUP_BYTES, WithIndex};
+use super::verify::LOOKUP_BYTES;
 use crate::CoordinatorOptions;
 use crate::runtime::ClusterError;
 use crate::runtime::catalog::Catalog;
@@ -161,9 +161,7 @@ impl Verifications<'_> {
             up_to_micros: now_micros,
         };
         let order = || Some(order.clone());
-        let found =
-            run_pass(client, &WithIndex, vec![table, target], &order, options.check_interval)
-                .await?;
+        let found = run_pass(client, vec![table, target], &order, options.check_interval).await?;
         self.rest(key);
         if let differences @ 1.. = found.differences {
             let Key { table, index, .. } = key;

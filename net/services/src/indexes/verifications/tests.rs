@@ -14,6 +14,7 @@ use forebay_core::table::{Features, TableRecord, TableSettings, TableStatus, fro
 use super::*;
 use crate::archiver::tests::world::World;
 use crate::indexes::tests::{SHARD, base, located};
+use crate::indexes::verify::WithIndex;
 use crate::runtime::catalog::Table;
 use crate::runtime::led::Led;
 use crate::verification::ranges::{self, Comparer, Range};

@@ -185,15 +185,12 @@ pub(crate) fn worlds(options: &Options) -> Vec<World> {
     let loss = (random.below(3), start + between(&mut random, length / 3, length * 3 / 4));
     let loss = random.chance(1, 3).then_some(loss);
     let departs = loss.is_none() && options.seed % 2 == 1;
-    let is_old = crate::upgrade::starts_at_version_12(options);
     let globe = Rc::new(RefCell::new(Globe {
         loss,
-        // A removal that is requested at cluster version 12 does not drain.
         departure: departs
-            .then(|| departure::Departure::draw(options.seed, home, start..end_micros))
-            .filter(|it| !is_old || it.remover != 0),
+            .then(|| departure::Departure::draw(options.seed, home, start..end_micros)),
         defined: BTreeSet::new(),
-        changes_definition: departs && !is_old,
+        changes_definition: departs,
         wan: Wan::draw(&mut random, start..end_micros),
         model: Model::default(),
         home,

@@ -7,7 +7,6 @@ impl Cluster {
     fn on_shard_0(sizes: &[u16], groups: usize) -> Cluster {
         let azs = Vec::from_iter((0..sizes.len() as u16).map(|node| node % 3));
         let mut cluster = Cluster::new(1, &azs, 1, groups, 3);
-        cluster.balance.changes_numbers = true;
         cluster.resize(sizes);
         (0..groups).for_each(|index| cluster.set_load(index, Load::default()));
         cluster
@@ -133,7 +132,6 @@ fn a_displaced_member_waits_for_its_shard_and_then_returns() {
 #[test]
 fn a_node_drains_to_one_whose_aligned_shard_is_dead() {
     let mut cluster = Cluster::new(1, &[0, 1, 2, 0], 2, 12, 3);
-    cluster.balance.changes_numbers = true;
     cluster.balance.set_drains(&BTreeSet::from([0]));
     cluster.run_without(shard_of(3, 1), false);
     assert_eq!(cluster.count(shard_of(3, 0)), 12);

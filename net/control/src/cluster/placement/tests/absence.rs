@@ -3,7 +3,7 @@
 use super::*;
 
 fn with_delay(seconds: u64, mut world: World) -> World {
-    world.placement.set_moves(true, false);
+    world.placement.enable_moves(false);
     world.placement.absences.rebuild_after_nanos = Some(seconds * Nanos::PER_SECOND);
     world
 }

@@ -25,7 +25,7 @@ impl World {
 /// One group on nodes 0 to 2. Node 2 has been absent for 30 of 60 announced seconds.
 fn during_maintenance(azs: &[u16]) -> World {
     let mut world = World::new(3, azs, 1);
-    world.placement.set_moves(true, false);
+    world.placement.enable_moves(false);
     world.announce(2, 60);
     world.kill(2);
     world.pass(30);
@@ -86,7 +86,7 @@ fn every_group_becomes_complete_whatever_happens_during_maintenance() {
     for seed in 0..90 {
         let azs = clusters[seed as usize % clusters.len()];
         let mut world = World::new(seed, azs, 5);
-        world.placement.set_moves(true, false);
+        world.placement.enable_moves(false);
         for _ in 0..600 {
             let (node, seconds) = (world.random.below(azs.len()), world.random.below(30));
             match world.random.below(40) {

@@ -7,7 +7,7 @@ impl World {
     pub(super) fn plan_anew(&mut self, balances: bool, drains: &BTreeSet<usize>) {
         let mut placement = Placement::new(self.replace_after);
         placement.set_nodes(&self.topology);
-        placement.set_moves(true, balances);
+        placement.enable_moves(balances);
         placement.set_drains(drains);
         for (id, group) in &self.groups {
             let members = group.at.configuration.members().iter();

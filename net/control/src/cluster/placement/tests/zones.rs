@@ -76,11 +76,6 @@ impl World {
         founders.map(|(peer, _)| node_of(peer)).collect()
     }
 
-    fn set_version(&mut self, version: ClusterVersion) {
-        self.topology.version = version;
-        self.placement.set_nodes(&self.topology);
-    }
-
     fn remove_node(&mut self, node: usize) {
         if self.down[node].is_none() {
             self.kill(node);
@@ -162,16 +157,10 @@ fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones(
     world.step_until(|it| it.obstacle() == Some(Obstacle::Space(1)));
     assert_eq!(world.votes(INTERRUPTED), 2);
 
-    let changes: [fn(&mut World); 2] = [
-        |it| it.placement.set_shares_zones(false),
-        |it| it.set_version(ClusterVersion::SHARED_ZONES),
-    ];
-    for change in changes {
-        let mut world = after_interrupted_replacement();
-        change(&mut world);
-        world.pass_with(60, 2);
-        assert_eq!(world.votes(INTERRUPTED), 2);
-    }
+    let mut world = after_interrupted_replacement();
+    world.placement.set_shares_zones(false);
+    world.pass_with(60, 2);
+    assert_eq!(world.votes(INTERRUPTED), 2);
 }
 
 #[test]
@@ -231,20 +220,14 @@ fn groups_that_share_a_zone_survive_and_heal_the_loss_of_any_further_node() {
 }
 
 #[test]
-fn no_zone_is_shared_with_the_setting_off_or_an_older_cluster_version() {
-    let changes: [fn(&mut World); 2] = [
-        |it| it.placement.set_shares_zones(false),
-        |it| it.set_version(ClusterVersion::FORCED_RECOVERY),
-    ];
-    for change in changes {
-        let mut world = World::in_zones(1, FIVE, 6);
-        change(&mut world);
-        world.kill(2);
-        world.pass_with(3 * DELAY_SECONDS, 1);
-        let advice = world.obstacle().unwrap().to_string();
-        assert!(advice.contains("add 1 node in another zone"), "{advice}");
-        assert!(world.placement.balance.check_drain(2, &|_| true).is_err());
-    }
+fn no_zone_is_shared_with_the_setting_off() {
+    let mut world = World::in_zones(1, FIVE, 6);
+    world.placement.set_shares_zones(false);
+    world.kill(2);
+    world.pass_with(3 * DELAY_SECONDS, 1);
+    let advice = world.obstacle().unwrap().to_string();
+    assert!(advice.contains("add 1 node in another zone"), "{advice}");
+    assert!(world.placement.balance.check_drain(2, &|_| true).is_err());
 }
 
 #[test]

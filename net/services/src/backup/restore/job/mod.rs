@@ -62,13 +62,11 @@ pub struct Job {
     /// A random id of the process that currently runs the job. Each takeover of the job chooses a new id.
     runner: u64,
     lease_until_unix_millis: u64,
-    /// Whether the tasks of a large restore, which run on all nodes, may load items under this job's lease. Since
-    /// cluster version 15.
+    /// Whether the tasks of a large restore, which run on all nodes, may load items under this job's lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_shared: bool,
     /// The status of a large restore that is divided by key ranges among all nodes. None if one process loads all
-    /// items. A `forebay restore` command of an earlier release drops this field, and loads all items itself. Since
-    /// cluster version 15.
+    /// items. A `forebay restore` command of an earlier release drops this field, and loads all items itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by_ranges: Option<Box<Ranges>>,
 }
