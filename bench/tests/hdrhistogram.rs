@@ -34,9 +34,9 @@ for line in open(sys.argv[2]):
     words = line.split()
     if len(words) < 3 or not words[0].replace(".", "").isdigit():
         continue
-    value, rank = float(words[0]) * 1000, float(words[1]) * total.get_total_count()
+    value, rank = float(words[0]) * 1e6, float(words[1]) * total.get_total_count()
     count = max(count for at, count in below if at <= value * 1.0005)
-    print(words[0], words[2], reached_by(rank) / 1000, count)
+    print(words[0], words[2], reached_by(rank) / 1e6, count)
 "#;
 
 /// A Python that has the package, made once for all runs of the tests.
@@ -96,7 +96,7 @@ fn a_standard_tool_opens_the_raw_histograms_and_finds_the_reports_numbers() {
         let &[intervals, start, count, max, p50, p90, p99, p999, p9999] = numbers.as_slice() else {
             panic!("{line}")
         };
-        assert!((3.0..=4.0).contains(&intervals), "{line}");
+        assert_eq!(intervals, 3.0, "{line}");
         let began = json["began_unix_s"].as_f64().unwrap();
         assert!((0.0..=4.0).contains(&(start - began)), "began {began}, started {start}");
         let ops = &json["ops"][kind];

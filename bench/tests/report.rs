@@ -116,8 +116,9 @@ fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
     assert!(rows[0][1] > 0, "{rows:?}");
     assert_eq!(rows[4][..2], [1000, 0], "offered, and nothing succeeded: {rows:?}");
     assert!(rows[4][2] >= 990, "what was never started counts where it was meant to: {rows:?}");
-    let errors = json["errors"].as_u64().unwrap();
-    assert_eq!(json["ops"]["get"]["count"].as_u64().unwrap() + errors, 5000, "nothing is lost");
+    let left_out = json["errors"].as_u64().unwrap() - json["unanswered"].as_u64().unwrap();
+    assert!(left_out <= 2, "only the requests on the two connections: {left_out}");
+    assert_eq!(json["ops"]["get"]["count"].as_u64().unwrap() + left_out, 5000, "nothing is lost");
     assert!(json["longest_gap_without_success_ms"].as_f64().unwrap() > 1_500.0);
     let page = fs::read_to_string(dir.path().join("r/report.html")).unwrap();
     assert!(page.contains("nothing succeeded") && page.contains("failed: not started"));

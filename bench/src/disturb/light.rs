@@ -36,7 +36,7 @@ pub(super) struct Series {
     pub(super) table: &'static str,
     pub(super) operation: &'static str,
     pub(super) first_error: Option<String>,
-    /// By window: the successes, and the number of failures.
+    /// By window: the latencies, and the number of failures.
     #[serde(skip)]
     pub(super) windows: BTreeMap<&'static str, (LatencySummary, u64)>,
     pub(super) intervals: Vec<IntervalRow>,
@@ -131,8 +131,7 @@ impl Tally for Recording {
         let name = window.unwrap_or(BETWEEN);
         self.totals.entry(name).or_insert_with(Interval::nothing).add(interval);
         let latencies = interval.latencies.iter().flatten().next().expect("a loop has one kind");
-        let LatencySummary { count, p50_us, p99_us, p999_us, max_us, .. } =
-            LatencySummary::of(latencies);
+        let LatencySummary { p50_us, p99_us, p999_us, max_us, .. } = LatencySummary::of(latencies);
         let row = IntervalRow {
             index: self.rows.len() as u64,
             t_s: end.since(self.began) as f64 / 1e9,
@@ -140,7 +139,7 @@ impl Tally for Recording {
             phase: name.to_owned(),
             is_measured: window.is_some(),
             offered: self.rate as f64 * INTERVAL.as_secs_f64(),
-            ops: count,
+            ops: interval.successes(),
             p50_us,
             p99_us,
             p999_us,

@@ -70,7 +70,7 @@ pub(super) struct WindowResult {
 pub(super) struct Latency {
     pub(super) table: &'static str,
     pub(super) operation: &'static str,
-    /// None if no operation succeeded.
+    /// With the operations that timed out. None if there is no operation to count.
     pub(super) successes: Option<LatencySummary>,
     pub(super) p99_to_calm: Option<f64>,
     pub(super) errors: u64,

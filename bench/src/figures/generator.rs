@@ -70,7 +70,7 @@ fn own(words: &str) -> Result<Spent, BenchError> {
     let cpu = sys::own_cpu_nanos();
     let report = contest::run(words)?;
     let cpu_us = (sys::own_cpu_nanos() - cpu) as f64 / 1e3;
-    let ops = report.overall.count + report.errors;
+    let ops = report.successes() + report.errors;
     Ok(Spent { ops, cpu_us, ops_s: report.achieved_ops_s })
 }
 

@@ -60,7 +60,7 @@ fn measure(
     steady::run(bench, name, data, &replica, |seed| {
         let (report, metrics) = (contest::run(&format!("{run} --seed {seed}"))?, member.metrics()?);
         Ok(Outcome {
-            puts: report.overall.count,
+            puts: report.successes(),
             failed_puts: report.errors,
             drain_seconds: 0.0,
             trees_bytes: metrics.shard("pages_live_bytes"),

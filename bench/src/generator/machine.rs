@@ -502,8 +502,10 @@ impl<T: Target> Generator<T> {
             && !self.shared.stopped()
         {
             for at in schedule.left_before(self.timeline.end) {
-                let phase = self.slots.phase_at(at);
-                self.slots.recorder.counters_of(phase).errors[Cause::NotStarted as usize] += 1;
+                let (phase, kind) = (self.slots.phase_at(at), self.slots.source.draw_kind());
+                let waited_nanos = now.max(self.timeline.end).since(at);
+                self.slots.recorder.started_after(phase, waited_nanos);
+                self.slots.recorder.failure(phase, kind, Cause::NotStarted, Some(waited_nanos));
                 let interval = at.since(self.timeline.start) / self.settings.interval_nanos;
                 *self.not_started.entry(interval).or_insert(0) += 1;
             }

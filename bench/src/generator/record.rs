@@ -119,7 +119,11 @@ impl Throttles {
 pub(crate) struct Counters {
     /// Failed operations, by [`Cause`].
     pub(crate) errors: [u64; Cause::COUNT],
-    /// Those of them that may have written all the same: sent, and without an answer that says.
+    /// Those that timed out or were never sent, by [`OpKind`]. The histograms have the time that they waited.
+    pub(crate) unanswered: [u64; OpKind::COUNT],
+    /// The other failed operations, by [`OpKind`]. They are in no histogram of latencies.
+    pub(crate) failed_otherwise: [u64; OpKind::COUNT],
+    /// The failed operations that may have written all the same: sent, and without an answer that says.
     pub(crate) unknown_writes: u64,
     /// Successful operations that ended within the measured time.
     pub(crate) in_time: u64,
@@ -146,6 +150,11 @@ impl Counters {
         self.errors.iter().sum()
     }
 
+    /// The operations of all kinds that timed out or were never sent.
+    pub(crate) fn unanswered_all(&self) -> u64 {
+        self.unanswered.iter().sum()
+    }
+
     /// Those that failed while the run went on.
     pub(crate) fn errors_before_end(&self) -> u64 {
         self.errors_all() - self.errors[Cause::NotStarted as usize]
@@ -153,9 +162,12 @@ impl Counters {
 
     /// Adds `other`.
     pub(crate) fn add(&mut self, other: &Counters) {
-        for (sum, more) in self.errors.iter_mut().zip(other.errors) {
-            *sum += more;
-        }
+        let add = |sums: &mut [u64], more: &[u64]| {
+            sums.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+        };
+        add(&mut self.errors, &other.errors);
+        add(&mut self.unanswered, &other.unanswered);
+        add(&mut self.failed_otherwise, &other.failed_otherwise);
         self.unknown_writes += other.unknown_writes;
         self.in_time += other.in_time;
         self.missing += other.missing;
@@ -170,9 +182,9 @@ impl Counters {
 /// What happened in one interval on one thread, or in more of both.
 #[derive(Clone, Debug)]
 pub(crate) struct Interval {
-    /// Latencies of successes, for the kinds that occur.
+    /// For the kinds that occur: the latencies of successes, and the waits of [`Counters::unanswered`].
     pub(crate) latencies: [Option<Histogram<u64>>; OpKind::COUNT],
-    /// Open loop: from each operation's intended start until it was started, whatever became of it.
+    /// Open loop: from each operation's intended start until it was started, or else until the run was over.
     pub(crate) start_delays: Option<Histogram<u64>>,
     /// Everything else.
     pub(crate) counters: Counters,
@@ -216,7 +228,8 @@ impl Interval {
 
     /// Successes.
     pub(crate) fn successes(&self) -> u64 {
-        self.latencies.iter().flatten().map(Histogram::len).sum()
+        let recorded: u64 = self.latencies.iter().flatten().map(Histogram::len).sum();
+        recorded.saturating_sub(self.counters.unanswered_all())
     }
 
     /// Latencies of all kinds together.
@@ -296,14 +309,31 @@ impl Recorder {
         self.from = from;
     }
 
-    /// Notes a success of an operation of `phase`; returns the phase's counts, for what else there is
-    /// to say of it.
-    pub(crate) fn success(&mut self, phase: u32, kind: OpKind, nanos: u64) -> &mut Counters {
+    /// Records the latency of an operation of `phase`, and returns the phase's counters. The operation counts as a
+    /// success, unless the caller adds it to [`Counters::unanswered`].
+    pub(crate) fn latency(&mut self, phase: u32, kind: OpKind, nanos: u64) -> &mut Counters {
         let interval = self.of_phase(phase);
         if let Some(histogram) = &mut interval.latencies[kind as usize] {
             histogram.saturating_record(nanos.max(1));
         }
         &mut interval.counters
+    }
+
+    /// Counts a failed operation. If it has timed out or was never sent, `waited_nanos` is recorded as its latency.
+    pub(crate) fn failure(
+        &mut self,
+        phase: u32,
+        kind: OpKind,
+        cause: Cause,
+        waited_nanos: Option<u64>,
+    ) -> &mut Counters {
+        match waited_nanos {
+            Some(nanos) => self.latency(phase, kind, nanos).unanswered[kind as usize] += 1,
+            None => self.counters_of(phase).failed_otherwise[kind as usize] += 1,
+        }
+        let counters = self.counters_of(phase);
+        counters.errors[cause as usize] += 1;
+        counters
     }
 
     /// Notes how long after its intended start an operation of `phase` was started.
@@ -567,7 +597,7 @@ mod tests {
         let (give_back, recycled) = channel();
         let empty = Interval::new(|kind| kind == OpKind::Get, true);
         let mut recorder = Recorder::new(3, empty, samples, recycled);
-        recorder.success(0, OpKind::Get, 5_000);
+        recorder.latency(0, OpKind::Get, 5_000);
         recorder.started_after(0, 7);
         recorder.counters().missing += 1;
         recorder.roll(Nanos(9), 1, false);
@@ -576,8 +606,8 @@ mod tests {
         assert_eq!(sample.interval.start_delays.as_ref().unwrap().len(), 1);
         give_back.send(sample.interval).unwrap();
         recorder.roll(Nanos(10), 1, true);
-        recorder.success(1, OpKind::Get, 1);
-        recorder.success(0, OpKind::Get, 1);
+        recorder.latency(1, OpKind::Get, 1);
+        recorder.latency(0, OpKind::Get, 1);
         recorder.end();
         let second = collected.recv().unwrap();
         assert!(second.interval.is_empty() && second.others.is_empty());

@@ -408,7 +408,7 @@ impl Slots {
             }
             _ => {
                 let nanos = now.since(slot.intended);
-                let counters = self.recorder.success(slot.phase.into(), slot.kind, nanos);
+                let counters = self.recorder.latency(slot.phase.into(), slot.kind, nanos);
                 counters.in_time += u64::from(now < self.measure_until);
                 counters.missing += u64::from(matches!(outcome, Outcome::Missing));
                 counters.throttles.first_try += u64::from(slot.throttles == 1);
@@ -600,8 +600,11 @@ impl Slots {
             Cause::Refused | Cause::NoLeader | Cause::Throttled => End::Refused,
             _ => End::Unanswered,
         };
-        let counters = self.recorder.counters_of(slot.phase.into());
-        counters.errors[cause as usize] += 1;
+        // Leaving these out of the histograms would hide the slowest requests.
+        let has_timed_out = matches!(cause, Cause::Timeout | Cause::NoLeader)
+            || matches!(slot.state, State::Throttled { .. });
+        let waited_nanos = has_timed_out.then(|| self.now.since(slot.intended));
+        let counters = self.recorder.failure(slot.phase.into(), slot.kind, cause, waited_nanos);
         // A read-modify-write that waits for its read has not begun to write.
         let has_begun = matches!(slot.state, State::Busy | State::Moved { reading: false });
         let may_have_written = slot.kind.writes() && has_begun;

@@ -300,6 +300,9 @@ fn silence_is_counted_as_timeouts_never_as_successes() {
     assert_eq!(total.counters.errors_all(), 3000, "every intended operation has an end");
     let [_, timeouts, .., not_started, _] = total.counters.errors;
     assert!(timeouts >= 20 && not_started >= 2000, "{:?}", total.counters);
+    let gets = total.latencies[OpKind::Get as usize].as_ref().unwrap();
+    assert_eq!((gets.len(), total.start_delays.as_ref().unwrap().len()), (3000, 3000));
+    assert!(gets.value_at_quantile(0.5) > SECOND, "each counts with the time that it waited");
     assert!(sim.generator.into_report().first_error.unwrap().contains("time limit"));
 }
 

@@ -54,10 +54,9 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn of(window: Window, nanos: u64, interval: &Interval) -> Row {
-        let LatencySummary { count, p50_us, p99_us, max_us, .. } =
-            LatencySummary::of(&interval.overall());
-        let errors = interval.counters.errors_before_end();
-        Row { window, t_s: nanos as f64 / 1e9, ops: count, errors, p50_us, p99_us, max_us }
+        let LatencySummary { p50_us, p99_us, max_us, .. } = LatencySummary::of(&interval.overall());
+        let (ops, errors) = (interval.successes(), interval.counters.errors_before_end());
+        Row { window, t_s: nanos as f64 / 1e9, ops, errors, p50_us, p99_us, max_us }
     }
 }
 

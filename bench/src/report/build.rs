@@ -151,6 +151,7 @@ pub(crate) fn report(
         offered_ops_s: offered,
         achieved_ops_s: counters.in_time as f64 / duration,
         errors: counters.errors_all(),
+        unanswered: counters.unanswered_all(),
         errors_by_cause: by_cause(total),
         throttles: ThrottleReport::of(&counters.throttles),
         unknown_writes: counters.unknown_writes,

@@ -79,7 +79,7 @@ impl Timing {
             Some(profile) => {
                 profile.offered_until(end) - profile.offered_until(end - self.interval_nanos)
             }
-            None => (all.len() + errors) as f64,
+            None => (interval.successes() + errors) as f64,
         };
         IntervalRow {
             index,
@@ -88,7 +88,7 @@ impl Timing {
             phase: self.phases.get(phase as usize).map_or("run", |phase| &phase.name).to_owned(),
             is_measured: self.is_measured(phase),
             offered,
-            ops: all.len(),
+            ops: interval.successes(),
             p50_us: micros(all.value_at_quantile(0.5)),
             p99_us: micros(all.value_at_quantile(0.99)),
             p999_us: micros(all.value_at_quantile(0.999)),

@@ -225,7 +225,7 @@ fn latency_cell(summary: &LatencySummary, beyond: Option<f64>, us: f64) -> Strin
 fn operations(report: &Report, out: &mut String) {
     put(
         out,
-        format_args!("<h2>Operations</h2><div class=\"wide\"><table>{}", latency_head("successes")),
+        format_args!("<h2>Operations</h2><div class=\"wide\"><table>{}", latency_head("count")),
     );
     for (name, summary) in &report.ops {
         out.push_str(&latency_row(&name.replace('_', "-"), summary));
@@ -240,8 +240,7 @@ fn operations(report: &Report, out: &mut String) {
         put(
             out,
             format_args!(
-                "<tr class=\"bad\"><td>failed: {}</td><td>{}</td><td colspan=\"8\" \
-                 class=\"words\">excluded from the latencies above</td></tr>",
+                "<tr class=\"bad\"><td>failed: {}</td><td>{}</td><td colspan=\"8\"></td></tr>",
                 escape(&cause.replace('_', " ")),
                 grouped(*count as f64)
             ),

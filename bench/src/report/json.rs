@@ -124,6 +124,9 @@ pub(crate) struct Report {
     /// Successes that ended within the duration, by the duration.
     pub(crate) achieved_ops_s: f64,
     pub(crate) errors: u64,
+    /// The errors that timed out or were never sent. The latencies and their counts include them.
+    #[serde(default)]
+    pub(crate) unanswered: u64,
     pub(crate) errors_by_cause: BTreeMap<String, u64>,
     /// No errors, unless throttles are ignored or took longer than the limit for one operation.
     #[serde(default)]
@@ -253,6 +256,30 @@ impl Report {
         self.command.iter().map(quoted).collect::<Vec<_>>().join(" ")
     }
 
+    /// The measured operations that succeeded.
+    pub(crate) fn successes(&self) -> u64 {
+        self.overall.count.saturating_sub(self.unanswered)
+    }
+
+    /// Which of the failed operations the latencies include.
+    pub(crate) fn failures_in_latencies(&self) -> String {
+        format!(
+            "the latencies include the {} that timed out or were never sent, with the time that they waited, \
+             and not the {} that failed otherwise",
+            self.unanswered,
+            self.errors.saturating_sub(self.unanswered)
+        )
+    }
+
+    /// Whether the store had caught up by the end of the run, so that it lost time only for a while.
+    fn has_caught_up(&self) -> bool {
+        let measured = || self.intervals.iter().filter(|row| row.is_measured);
+        let left: u64 = measured().filter(|row| row.draining).map(|it| it.ops + it.errors).sum();
+        let last = measured().rfind(|row| !row.draining);
+        last.is_some_and(|row| row.errors == 0 && row.ops > 0)
+            && (left as f64) < self.offered_ops_s * self.duration_s * (1.0 - KEPT_UP_MIN) / 2.0
+    }
+
     /// Where the seconds went that no success fell into.
     fn seconds_without_success(&self) -> usize {
         let measured = self.intervals.iter().filter(|row| row.is_measured && !row.draining);
@@ -303,8 +330,14 @@ impl Report {
         if let Some(after_s) = self.target_gone_after_s {
             warn(format!(
                 "the target stopped responding after {after_s:.0} s and did not recover: check \
-                 that it runs, and read its log. These latencies cover only the time until then, \
+                 that it runs, and read its log. These latencies include the wait for it, \
                  and do not show its speed"
+            ));
+        } else if is_whole && self.is_open_loop && is_short && self.has_caught_up() {
+            warn(format!(
+                "the store stalled, and caught up before the end: {:.0} of {:.0} operations per second \
+                 completed in time. The latency over time shows when",
+                self.achieved_ops_s, self.offered_ops_s
             ));
         } else if is_whole && self.is_open_loop && is_short {
             warn(format!(
@@ -331,13 +364,14 @@ impl Report {
                 .map(|(cause, count)| format!("{count} {}", cause.replace('_', " ")))
                 .collect();
             warn(format!(
-                "{} operations failed ({}){}; latencies cover successes only. First: {}",
+                "{} operations failed ({}){}; {}. First: {}",
                 self.errors,
                 causes.join(", "),
                 match self.unknown_writes {
                     0 => String::new(),
                     count => format!(", including {count} writes whose outcome is unknown"),
                 },
+                self.failures_in_latencies(),
                 self.first_error.as_deref().unwrap_or("unknown")
             ));
         }
@@ -505,6 +539,22 @@ pub(crate) mod tests {
             ..sample()
         };
         assert_eq!(clean.warnings(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_stall_that_ends_is_not_called_a_growing_backlog() {
+        let warnings = |last_errors, left| {
+            let row = |ops, errors| IntervalRow { ops, errors, ..super::super::tests::row() };
+            let drained = IntervalRow { draining: true, ..row(left, 0) };
+            let intervals = vec![row(0, 50), row(150, last_errors), drained];
+            let (offered_ops_s, achieved_ops_s) = (100.0, 75.0);
+            let report =
+                Report { intervals, offered_ops_s, achieved_ops_s, is_open_loop: true, ..sample() };
+            let text = report.warnings().join("\n");
+            ["stalled", "backlog grows"].map(|words| text.contains(words))
+        };
+        assert_eq!(warnings(0, 1), [true, false]);
+        assert_eq!([warnings(0, 50), warnings(9, 0)], [[false, true]; 2]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(crate) mod workers;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Latencies of one kind of operation, of successes only.
+/// Latencies of one kind of operation. One that timed out or was never sent counts with the time that it waited.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 pub(crate) struct LatencySummary {
     pub(crate) count: u64,

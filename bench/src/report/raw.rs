@@ -2,12 +2,15 @@
 //!
 //! `OPERATION.hlog` has one V2 compressed histogram per measured interval, in nanoseconds, with
 //! StartTime and BaseTime. HistogramLogAnalyzer, HistogramLogProcessor and ports of
-//! HistogramLogReader can open it. An interval without successes gets an empty histogram, so gaps
-//! stay visible. Warm-up is excluded, so the totals match the report.
+//! HistogramLogReader can open it. An interval in which nothing ended gets an empty histogram, so gaps
+//! stay visible. Operations that end after the run are added to its last interval. Warm-up is
+//! excluded, so the totals match the report.
 //!
 //! `OPERATION.hgrm` has the percentile distribution as `Histogram.outputPercentileDistribution`
-//! prints it, with five ticks per half distance, in microseconds. The HdrHistogram plotter can open
+//! prints it, with five ticks per half distance, in milliseconds. The HdrHistogram plotter can open
 //! it.
+//!
+//! Both files end with a comment that counts the operations that have failed.
 //!
 //! Lines are written during the run, so a long run needs no memory for them. A full disk loses the
 //! logs and causes an error at the end, but does not stop the run.
@@ -30,8 +33,8 @@ use crate::error::BenchError;
 use crate::generator::Interval;
 use crate::workload::OpKind;
 
-/// Values are nanoseconds; the readable column of a log is milliseconds, as Java's tools have it.
-const MAX_VALUE_DIVISOR: f64 = 1e6;
+/// Values are nanoseconds; text is in milliseconds, as HdrHistogram's tools assume.
+const NANOS_PER_MILLI: f64 = 1e6;
 /// The Java tools' default.
 const TICKS_PER_HALF_DISTANCE: u32 = 5;
 
@@ -44,6 +47,8 @@ pub(crate) struct RawLogs {
     /// When the measurement began.
     base: Option<Nanos>,
     phase: Option<String>,
+    /// The latest interval, which is written when the next one begins or the run ends.
+    held: Option<(Nanos, IntervalRow, Interval)>,
     failure: Option<BenchError>,
 }
 
@@ -64,45 +69,55 @@ impl RawLogs {
             logs: BTreeMap::new(),
             base: None,
             phase: None,
+            held: None,
             failure: None,
         })
     }
 
     /// One interval of all threads, which began at `from`.
     pub(crate) fn interval(&mut self, from: Nanos, row: &IntervalRow, interval: &Interval) {
-        if self.failure.is_none()
-            && let Err(error) = self.write(from, row, interval)
-        {
-            self.failure = Some(error);
+        match &mut self.held {
+            // An interval of their own would look like a second with almost no throughput.
+            Some((.., last)) if row.draining => last.add(interval),
+            _ if self.failure.is_some() => {}
+            _ => {
+                self.failure = self.open(from, interval).and_then(|()| self.write_held()).err();
+                self.held = Some((from, row.clone(), interval.clone()));
+            }
         }
     }
 
-    fn write(
-        &mut self,
-        from: Nanos,
-        row: &IntervalRow,
-        interval: &Interval,
-    ) -> Result<(), BenchError> {
+    /// Creates the logs that this interval needs.
+    fn open(&mut self, from: Nanos, interval: &Interval) -> Result<(), BenchError> {
         let base = *self.base.get_or_insert(from);
+        for (kind, histogram) in OpKind::ALL.iter().zip(&interval.latencies) {
+            let name = kind.label();
+            if histogram.is_some() && !self.logs.contains_key(name) {
+                self.logs.insert(name, begin(&self.dir, name, &self.command, base)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_held(&mut self) -> Result<(), BenchError> {
+        let Some((from, row, interval)) = self.held.take() else { return Ok(()) };
+        let since_base_nanos = from.since(self.base.unwrap_or(from));
         let is_new_phase = self.phase.as_ref() != Some(&row.phase);
         for (kind, histogram) in OpKind::ALL.iter().zip(&interval.latencies) {
-            let Some(histogram) = histogram else { continue };
-            let name = kind.label();
-            if !self.logs.contains_key(name) {
-                let log = begin(&self.dir, name, &self.command, base)?;
-                self.logs.insert(name, log);
-            }
-            let log = self.logs.get_mut(name).expect("it was just put there");
+            let Some((histogram, log)) = histogram.as_ref().zip(self.logs.get_mut(kind.label()))
+            else {
+                continue;
+            };
             let mut lines = String::new();
             if is_new_phase {
                 writeln!(lines, "#[Phase: {}]", row.phase).expect("a string takes all");
             }
-            lines.push_str(&line(histogram, from.since(base), row.seconds));
+            lines.push_str(&line(histogram, since_base_nanos, row.seconds));
             log.file
                 .write_all(lines.as_bytes())
                 .map_err(|source| BenchError::report_file(&log.path, source))?;
         }
-        self.phase = Some(row.phase.clone());
+        self.phase = Some(row.phase);
         Ok(())
     }
 
@@ -111,10 +126,14 @@ impl RawLogs {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
+        self.write_held()?;
         let mut written = Vec::new();
-        for (_, mut log) in self.logs {
+        for &kind in OpKind::ALL.iter() {
+            let Some(mut log) = self.logs.remove(kind.label()) else { continue };
             // Not before the data is where a full disk would show.
-            let ended = log.file.flush().and_then(|()| log.file.get_ref().sync_all());
+            let ended = log.file.write_all(failures(total, kind).as_bytes());
+            let ended = ended.and_then(|()| log.file.flush());
+            let ended = ended.and_then(|()| log.file.get_ref().sync_all());
             match ended {
                 // What takes no fsync, a pipe for instance, has shown its errors in the writes.
                 Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
@@ -126,11 +145,22 @@ impl RawLogs {
         for (kind, histogram) in OpKind::ALL.iter().zip(&total.latencies) {
             let Some(histogram) = histogram else { continue };
             let name = format!("{}.hgrm", kind.label());
-            super::json::write_text(&self.dir, &name, &percentiles(histogram))?;
+            let text = percentiles(histogram) + &failures(total, *kind);
+            super::json::write_text(&self.dir, &name, &text)?;
             written.push(self.dir.join(name));
         }
         Ok(written)
     }
+}
+
+/// The comment that ends each file.
+fn failures(total: &Interval, kind: OpKind) -> String {
+    let (included, left_out) =
+        (total.counters.unanswered[kind as usize], total.counters.failed_otherwise[kind as usize]);
+    format!(
+        "#[Included with the time that they waited: {included} timed out or never sent. \
+         Not included: {left_out} failed otherwise]\n"
+    )
 }
 
 /// Removes the files of an earlier report: what this run does not write anew would pass for its own. Other
@@ -161,10 +191,10 @@ fn begin(dir: &Path, name: &str, command: &str, base: Nanos) -> Result<Log, Benc
     IntervalLogWriterBuilder::new()
         .add_comment("[Histogram log format version 1.3]")
         .add_comment(&format!("[forebay-bench {}: {command}]", env!("CARGO_PKG_VERSION")))
-        .add_comment(&format!("[Latencies of successful {name} operations, nanoseconds]"))
+        .add_comment(&format!("[Latencies of {name} operations, nanoseconds]"))
         .with_start_time(wall)
         .with_base_time(wall)
-        .with_max_value_divisor(MAX_VALUE_DIVISOR)
+        .with_max_value_divisor(NANOS_PER_MILLI)
         .begin_log_with(&mut header, &mut V2DeflateSerializer::new())
         .map_err(failed)?;
     header.extend_from_slice(
@@ -178,7 +208,7 @@ fn line(histogram: &Histogram<u64>, since_base_nanos: u64, seconds: f64) -> Stri
     let mut text = Vec::new();
     let mut serializer = V2DeflateSerializer::new();
     IntervalLogWriterBuilder::new()
-        .with_max_value_divisor(MAX_VALUE_DIVISOR)
+        .with_max_value_divisor(NANOS_PER_MILLI)
         .begin_log_with(&mut text, &mut serializer)
         .expect("a vector takes all")
         .write_histogram(
@@ -204,9 +234,8 @@ pub(crate) fn ticks(
     })
 }
 
-/// As `Histogram.outputPercentileDistribution(stream, 5, 1000.0)` of HdrHistogram prints it.
+/// As `Histogram.outputPercentileDistribution(stream, 5, 1e6)` of HdrHistogram prints it, with more decimals.
 fn percentiles(histogram: &Histogram<u64>) -> String {
-    const SCALE: f64 = 1000.0;
     let mut text = String::new();
     let mut put = |line: std::fmt::Arguments<'_>| {
         text.write_fmt(line).expect("a string takes all");
@@ -216,19 +245,21 @@ fn percentiles(histogram: &Histogram<u64>) -> String {
         "Value", "Percentile", "TotalCount", "1/(1-Percentile)"
     ));
     for (quantile, total, tick) in ticks(histogram) {
-        let value = histogram.highest_equivalent(tick.value_iterated_to()) as f64 / SCALE;
-        put(format_args!("{value:>12.3} {quantile:>14.12} {total:>10}"));
+        let value = histogram.highest_equivalent(tick.value_iterated_to()) as f64 / NANOS_PER_MILLI;
+        put(format_args!("{value:>12.6} {quantile:>14.12} {total:>10}"));
         match quantile < 1.0 {
             true => put(format_args!(" {:>14.2}\n", 1.0 / (1.0 - quantile))),
             false => put(format_args!("\n")),
         }
     }
-    let (mean, deviation) = (histogram.mean() / SCALE, histogram.stdev() / SCALE);
-    put(format_args!("#[Mean    = {mean:>12.3}, StdDeviation   = {deviation:>12.3}]\n"));
-    let (max, count) = (histogram.max() as f64 / SCALE, histogram.len());
-    put(format_args!("#[Max     = {max:>12.3}, Total count    = {count:>12}]\n"));
+    let (mean, deviation) =
+        (histogram.mean() / NANOS_PER_MILLI, histogram.stdev() / NANOS_PER_MILLI);
+    put(format_args!("#[Mean    = {mean:>12.6}, StdDeviation   = {deviation:>12.6}]\n"));
+    let (max, count) = (histogram.max() as f64 / NANOS_PER_MILLI, histogram.len());
+    put(format_args!("#[Max     = {max:>12.6}, Total count    = {count:>12}]\n"));
     let (buckets, sub_buckets) = (histogram.buckets(), sub_bucket_count(histogram));
     put(format_args!("#[Buckets = {buckets:>12}, SubBuckets     = {sub_buckets:>12}]\n"));
+    put(format_args!("#[Unit    = milliseconds]\n"));
     text
 }
 
@@ -299,6 +330,30 @@ mod tests {
     }
 
     #[test]
+    fn stragglers_join_the_last_interval_and_both_files_count_the_failures() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut raw, row) =
+            (RawLogs::create(dir.path(), "run").unwrap(), crate::report::tests::row());
+        let (mut total, mut late) = (interval(1..=10), interval([900_000]));
+        late.counters.unanswered[OpKind::Get as usize] = 1;
+        late.counters.failed_otherwise[OpKind::Get as usize] = 2;
+        raw.interval(Nanos(0), &row, &total);
+        raw.interval(Nanos(Nanos::PER_SECOND), &IntervalRow { draining: true, ..row }, &late);
+        total.add(&late);
+        let files = raw.finish(&total).unwrap();
+        let [log, table] = [0, 1].map(|at| std::fs::read_to_string(&files[at]).unwrap());
+        let intervals = Vec::from_iter(log.lines().filter(|it| it.starts_with(char::is_numeric)));
+        assert!(intervals.len() == 1 && intervals[0].contains(",900."), "{log}");
+        assert!(table.contains("#[Max     =   900.") && table.contains("milliseconds"), "{table}");
+        for text in [log, table] {
+            assert!(
+                text.contains(" 1 timed out") && text.contains(" 2 failed otherwise"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn an_earlier_report_leaves_nothing_beside_a_new_one() {
         let dir = tempfile::tempdir().unwrap();
         for name in
@@ -352,7 +407,7 @@ mod tests {
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines[0], "       Value     Percentile TotalCount 1/(1-Percentile)");
         assert_eq!(lines[1], "");
-        assert_eq!(lines[2], "       1.000 0.000000000000          1           1.00");
+        assert_eq!(lines[2], "    0.001000 0.000000000000          1           1.00");
         assert!(
             lines.iter().any(|line| line.contains(" 0.500000000000        500           2.00"))
         );

@@ -84,6 +84,7 @@ pub(crate) fn sample() -> Report {
             waited: 40,
             served_at_first_try: 39,
         },
+        unanswered: 3,
         unknown_writes: 2,
         reads_that_found_nothing: 500,
         late_starts: 2,

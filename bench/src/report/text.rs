@@ -36,7 +36,7 @@ pub(crate) fn render(report: &Report) -> String {
     }
     for (cause, count) in report.errors_by_cause.iter().filter(|(_, count)| **count > 0) {
         let cause = cause.replace('_', " ");
-        line(format_args!("{cause:<18} {count:>11} failed, excluded from the latencies"));
+        line(format_args!("{cause:<18} {count:>11} failed"));
     }
     if report.unknown_writes > 0 {
         let count = report.unknown_writes;

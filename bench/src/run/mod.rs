@@ -254,7 +254,7 @@ pub(crate) fn measure(args: &RunArgs) -> Result<Report, BenchError> {
 
 /// Whether there is anything to see in `report`.
 pub(crate) fn something_succeeded(report: &Report) -> Result<(), BenchError> {
-    match report.overall.count {
+    match report.successes() {
         0 => Err(BenchError::NothingSucceeded {
             errors: report.errors,
             first: report.first_error.clone().unwrap_or_else(|| "none reported".to_owned()),

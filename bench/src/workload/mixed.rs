@@ -105,7 +105,7 @@ impl Mixed {
     }
 
     pub(super) fn next(&mut self) -> Planned {
-        let kind = self.mix.draw(&mut self.rng);
+        let kind = self.draw_kind();
         let record = if kind == OpKind::Insert {
             self.inserts_planned += 1;
             self.window.push_back(false);
@@ -124,6 +124,10 @@ impl Mixed {
             _ => 0,
         };
         Planned { kind, record, argument }
+    }
+
+    pub(super) fn draw_kind(&mut self) -> OpKind {
+        self.mix.draw(&mut self.rng)
     }
 
     /// The threads' inserts interleave above the loaded records.

@@ -158,6 +158,15 @@ impl Source {
         }
     }
 
+    /// The kind of an operation that is never sent.
+    pub(crate) fn draw_kind(&mut self) -> OpKind {
+        match self {
+            Source::Mixed(mixed) => mixed.draw_kind(),
+            Source::Load(_) => OpKind::Insert,
+            Source::Ledger(_) => OpKind::Put,
+        }
+    }
+
     /// `planned` ended.
     pub(crate) fn finished(&mut self, lane: u32, planned: Planned, end: End) {
         match self {

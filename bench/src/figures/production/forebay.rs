@@ -121,7 +121,7 @@ impl Servers for Loaded {
         Ok(Measured {
             command: contest::shown(&words),
             operations: report.phases.iter().map(|it| it.overall.count).sum(),
-            ops_s: report.overall.count as f64 / (report.duration_s + index_wait_s),
+            ops_s: report.successes() as f64 / (report.duration_s + index_wait_s),
             index_wait_s,
             p99_us: report.overall.p99_us,
             get_p50_p99_us: latencies("get"),

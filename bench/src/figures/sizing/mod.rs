@@ -157,7 +157,7 @@ impl Rig<'_> {
             let path = dir.join("report.json");
             let report =
                 std::fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<Report>(&json)?));
-            Ok(report.map_err(|source| BenchError::File { path, source })?.overall.count as f64)
+            Ok(report.map_err(|source| BenchError::File { path, source })?.successes() as f64)
         })
     }
 
