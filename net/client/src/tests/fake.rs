@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use forebay_core::admission::Units;
 use forebay_core::derived::stream_table_name;
-use forebay_core::identity::{Affiliation, ClusterIdentity};
+use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::Value;
 use forebay_core::message::{
@@ -115,8 +115,7 @@ type Script = Box<dyn FnMut(Asked) -> Act + Send>;
 
 struct Shared {
     node_id: [u8; 16],
-    /// None: it responds like an older release.
-    identity: Mutex<Option<ClusterIdentity>>,
+    identity: Mutex<ClusterIdentity>,
     mode: watch::Sender<Mode>,
     script: Mutex<Script>,
     addrs: Vec<SocketAddr>,
@@ -148,7 +147,7 @@ impl FakeNode {
         node_id[..2].copy_from_slice(&addrs[0].port().to_be_bytes());
         let shared = Arc::new(Shared {
             node_id,
-            identity: Mutex::default(),
+            identity: Mutex::new(ClusterIdentity::of(ClusterId([1; 16]))),
             mode: watch::Sender::new(Mode::Running),
             script: Mutex::new(Box::new(script)),
             addrs,
@@ -221,7 +220,7 @@ impl FakeNode {
     }
 
     pub(super) fn belong_to(&self, identity: ClusterIdentity) {
-        *self.shared.identity.lock().unwrap() = Some(identity);
+        *self.shared.identity.lock().unwrap() = identity;
     }
 
     pub(super) fn name_node(&self, addr: SocketAddr) {
@@ -278,10 +277,9 @@ impl Shared {
                 let shards = shards.collect();
                 let node_id = self.node_id;
                 let node = DescribeNodeReply { node_id, shards, protocol_version: 1 };
-                match self.identity.lock().unwrap().clone().map(Affiliation::Cluster) {
-                    Some(affiliation) => asked.reply(&IdentityReply { node, affiliation }),
-                    None => asked.reply(&node),
-                }
+                let affiliation = Affiliation::Cluster(self.identity.lock().unwrap().clone());
+                let envelope = Envelope { accepts_offer: true, ..Envelope::EMPTY };
+                asked.reply_in(&envelope, &IdentityReply { node, affiliation })
             }
             Kind::DescribeTable => {
                 let name = asked.message::<ArchivedDescribeTableRequest<'_>>().name.get();

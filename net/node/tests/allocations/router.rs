@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
-    AdminReply, ArchivedLookupRequest, DescribeNodeReply, GetReply, GetRequest, Kind, LookupReply,
-    PutRequest, Question, ReturnValues, RouteAnswer, WriteReply,
+    AdminReply, ArchivedLookupRequest, DescribeNodeReply, Envelope, GetReply, GetRequest,
+    IdentityReply, Kind, LookupReply, PutRequest, Question, ReturnValues, RouteAnswer, WriteReply,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -84,8 +85,15 @@ impl Cluster {
         match Kind::from_wire(frame.kind).expect("a request") {
             Kind::DescribeNode => {
                 let (node_id, shards) = ([1; 16], Vec::new());
-                let reply = DescribeNodeReply { node_id, shards, protocol_version: 1 };
-                frame::append(out, frame.correlation, &reply);
+                let node = DescribeNodeReply { node_id, shards, protocol_version: 1 };
+                let affiliation = Affiliation::Cluster(ClusterIdentity::of(ClusterId([1; 16])));
+                let envelope = Envelope { accepts_offer: true, ..Envelope::EMPTY };
+                frame::append_with(
+                    out,
+                    frame.correlation,
+                    &envelope,
+                    &IdentityReply { node, affiliation },
+                );
             }
             Kind::Put => frame::append(out, frame.correlation, &WriteReply { attributes: None }),
             Kind::Get => {

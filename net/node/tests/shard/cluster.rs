@@ -10,6 +10,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
     AdminRequest, ArchivedAdminReply, ArchivedTableReply, CreateTableRequest, Kind, Message,
+    OwnedEnvelope,
 };
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -92,6 +93,8 @@ pub(crate) struct Cluster {
     answer: Option<(Kind, Vec<u8>)>,
     /// The kind of the latest response with each correlation id.
     pub(crate) responses: BTreeMap<u64, Kind>,
+    /// The envelope of the latest response.
+    pub(crate) envelope: OwnedEnvelope,
     inbox: Inbox,
 }
 
@@ -147,6 +150,7 @@ impl Cluster {
             azs: azs.to_vec(),
             answer: None,
             responses: BTreeMap::new(),
+            envelope: OwnedEnvelope::default(),
             inbox: Inbox::default(),
         };
         let nodes = (0..founders).map(|place| cluster.described(place)).collect();
@@ -304,7 +308,8 @@ impl Cluster {
                     }
                     End::Test => {
                         let (answer, responses) = (&mut self.answer, &mut self.responses);
-                        let taken = self.inbox.receive(&bytes, |frame| {
+                        let taken = self.inbox.receive_opened(&bytes, |frame, envelope| {
+                            self.envelope = envelope.into();
                             let kind = Kind::from_wire(frame.kind).expect("a known kind");
                             responses.insert(frame.correlation, kind);
                             *answer = Some((kind, frame.payload.to_vec()));

@@ -265,7 +265,10 @@ fn tables_that_cannot_be_are_refused_by_name() {
     assert_eq!(reply.code(), Some(ErrorCode::InvalidRequest));
     let reply = sim.call(client, &create_table("table", b'S', Some(0), 1));
     assert_eq!(reply.code(), Some(ErrorCode::InvalidRequest));
-    let reply = sim.call(client, &create_table("table", b'S', None, 1025));
+    let reply = sim.call(
+        client,
+        &create_table("table", b'S', None, forebay_control::cluster::PARTITIONS_MAX + 1),
+    );
     assert_eq!(reply.code(), Some(ErrorCode::InvalidRequest));
     let mut same = create_table("table", b'S', Some(b'S'), 1);
     same.sort_key = "pk";

@@ -74,15 +74,14 @@ impl Counter {
         if kind != Kind::WriteReply {
             return Response::Error(code_of(&payload));
         }
-        payload[..].try_into().ok().map(Absent::from_bytes).map(Response::Absent).unwrap_or_else(
-            || {
-                let mut aligned = SendBuf::new();
-                aligned.extend_from_slice(&payload);
-                let reply = rkyv::access::<ArchivedWriteReply<'_>, rkyv::rancor::Failure>(&aligned)
-                    .unwrap();
-                Response::Written(reply.attributes.as_ref().unwrap().to_vec())
-            },
-        )
+        if let Some(absent) = self.cluster.envelope.get().absent {
+            return Response::Absent(absent);
+        }
+        let mut aligned = SendBuf::new();
+        aligned.extend_from_slice(&payload);
+        let reply =
+            rkyv::access::<ArchivedWriteReply<'_>, rkyv::rancor::Failure>(&aligned).unwrap();
+        Response::Written(reply.attributes.as_ref().unwrap().to_vec())
     }
 
     /// The response to the lookup of a write that was never sent.

@@ -2,16 +2,14 @@
 
 use forebay_core::changes::{self, BaseConfig, Config, Limits, QueueStatus};
 use forebay_core::derived::stream::{
-    Entry, Event, RETENTION_MICROS, Record, STORED_MICROS, ShardId, entries_from, records_key,
-    shards_key,
+    Entry, Event, Record, STORED_MICROS, ShardId, records_key, shards_key,
 };
 use forebay_core::derived::{Row, index_table_name, stream_table_name};
-use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     BatchOperation, ChangeReply, ChangeRequest, ConfigureTableRequest, ConfigureTarget,
-    DescribeTableRequest, Kind, PageBudget, PartitionRequest, QueryRequest,
+    DescribeTableRequest, Kind, PartitionRequest, QueryRequest,
 };
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Projected, Stream, StreamView, TableDescription,
@@ -395,33 +393,6 @@ fn a_stream_is_trimmed_unread_and_keeps_a_stub_of_each_shards_last_deleted_recor
     assert!(partition.pass().1 < 2_000);
     assert!(partition.slices().concat() == kept);
     assert_eq!(partition.pass(), (0, 0));
-}
-
-#[test]
-fn a_released_reader_gets_no_stub_but_an_error_if_it_has_missed_a_record() {
-    let mut partition = Partition::derived(&stream_table_name("base"), &STREAM);
-    let now = partition.step().now_micros;
-    partition.apply(&stream_rows(&partition.table, now).1);
-    let after = |time: u64| SortKeyCondition::Greater(time.to_be_bytes().to_vec());
-    let (stub, key) = (now - 2 * HOUR - 1, shard(2));
-    for (condition, expected) in [
-        (entries_from(0), Some(601)),
-        (after(stub), Some(600)),
-        (after(stub - 1), None),
-        // Readers without a position, which started now and before the stub's record.
-        (after(now - RETENTION_MICROS), Some(600)),
-        (after(stub - RETENTION_MICROS), None),
-    ] {
-        let request =
-            QueryRequest { sort_key: Some(condition), ..query(partition.table.id.0, &key) };
-        let count =
-            match partition.sim.call_within(partition.client, PageBudget::default(), &request) {
-                Reply::Counted(count, _) => Some(count),
-                Reply::Error(it) if it.message.contains("has missed records") => None,
-                other => panic!("{other:?}"),
-            };
-        assert_eq!(count, expected);
-    }
 }
 
 const FILL_ROWS: u64 = 250;

@@ -237,7 +237,8 @@ mod tests {
     use std::io::Read;
     use std::net::TcpListener;
 
-    use forebay_core::message::AdminReply;
+    use forebay_core::identity::{ClusterId, ClusterIdentity};
+    use forebay_core::message::{AdminReply, DescribeNodeReply, IdentityReply};
     use forebay_net::frame;
 
     use super::*;
@@ -252,7 +253,21 @@ mod tests {
                 for correlation in [SIGN_OF_LIFE, 1, 1, 1] {
                     assert!(stream.read(&mut [0; 4096]).unwrap() > 0, "the client has closed it");
                     let (mut out, answer) = (SendBuf::new(), AdminAnswer::Accepted.to_json());
-                    frame::append(&mut out, correlation, &AdminReply { answer: &answer });
+                    if correlation == SIGN_OF_LIFE {
+                        let (node_id, shards) = ([1; 16], Vec::new());
+                        let node = DescribeNodeReply { node_id, shards, protocol_version: 1 };
+                        let affiliation =
+                            Affiliation::Cluster(ClusterIdentity::of(ClusterId(node_id)));
+                        let envelope = Envelope { accepts_offer: true, ..Envelope::EMPTY };
+                        frame::append_with(
+                            &mut out,
+                            correlation,
+                            &envelope,
+                            &IdentityReply { node, affiliation },
+                        );
+                    } else {
+                        frame::append(&mut out, correlation, &AdminReply { answer: &answer });
+                    }
                     stream.write_all(&out).unwrap();
                 }
             }

@@ -321,13 +321,12 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_retried_by_its_cause_and_by_its_words_only_without_one() {
+    fn a_refusal_is_retried_by_its_cause_and_not_by_its_words() {
         use ErrorCause::{CommandDeferred, CommandRejected, Other};
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         for (reason, cause, expected) in [
             ("no host is named try again", CommandRejected, (false, Exit::Usage)),
             ("the table is changing", CommandDeferred, (true, Exit::Other)),
-            ("the table is changing; try again", Other, (true, Exit::Other)),
             ("there is no such table", Other, (false, Exit::Usage)),
         ] {
             let rejection = Rejection::of_refusal(address, reason.to_owned(), cause);

@@ -139,15 +139,13 @@ fn a_peer_that_knows_only_older_versions_is_rejected() {
 }
 
 #[test]
-fn a_node_that_is_in_the_cluster_no_more_is_told_so_in_words_that_it_knows() {
+fn a_node_that_is_in_the_cluster_no_more_is_told_so() {
     let mut world = world();
     let links = &mut world.nodes[0].links;
     links.remove_peer(Peer(2), Nanos(world.now));
     links.set_former(vec![node_id(2)]);
     let (answer, closed) = say(&mut world, &bytes_of(&hello()));
     assert_eq!((refusal_in(&answer), closed), (Some(HelloRefusal::StruckOut), true));
-    let (answer, _) = say(&mut world, &bytes_of(&Hello { protocol_newest: 1, ..hello() }));
-    assert_eq!(refusal_in(&answer), Some(HelloRefusal::UnknownNode));
     check_unharmed(&world);
 }
 
