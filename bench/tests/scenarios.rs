@@ -124,7 +124,7 @@ fn a_wrong_scenario_names_its_line_and_a_missing_one_its_path() {
         ("run --workload bad.toml", 2, "bad.toml:4: unknown field `gte`"),
         ("load --workload bad.toml", 2, "bad.toml:4: unknown field `gte`"),
         ("run --workload absent.toml", 4, "absent.toml"),
-        ("run --workload old.toml", 2, "save it as UTF-8"),
+        ("run --workload old.toml", 2, "save the file as UTF-8"),
         ("run --workload puts --sort-digits 2 --find-rate --p99-us 0", 2, "0 is not in"),
     ] {
         let said = fails(&bench(args, dir.path()), code);

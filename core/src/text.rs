@@ -4,23 +4,14 @@
 //! names the first invalid line. A character that only looks like a quotation mark or a space is
 //! reported, not corrected ([`look_alike`]).
 
-/// Why bytes are no text.
+use encoding_rs::UTF_8;
+
+/// A file has bytes that are invalid in its encoding: usually a letter in a code page of Windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TextError {
-    /// Every other byte is zero, and nothing marks that.
-    #[error("it is saved as UTF-16; save it as UTF-8")]
-    Utf16,
-    /// A byte that UTF-8 does not have there: usually a letter in a code page of Windows.
-    #[error(
-        "line {line} has a character (byte 0x{byte:02x}) that is not UTF-8, as when a file is saved as \"ANSI\" \
-         or in a Windows code page; save it as UTF-8"
-    )]
-    NotUtf8 {
-        /// From 1.
-        line: usize,
-        /// The first byte that is wrong.
-        byte: u8,
-    },
+#[error("line {line} is not valid {encoding}; save the file as UTF-8")]
+pub struct TextError {
+    line: usize,
+    encoding: &'static str,
 }
 
 /// The text of a file's bytes.
@@ -28,28 +19,14 @@ pub enum TextError {
 /// # Errors
 /// See [`TextError`].
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        _ => {}
+    match UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (text, encoding, true) => {
+            let valid = text.chars().take_while(|it| *it != char::REPLACEMENT_CHARACTER);
+            let line = 1 + valid.filter(|it| *it == '\n').count();
+            Err(TextError { line, encoding: encoding.name() })
+        }
     }
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let zeros = bytes.iter().filter(|byte| **byte == 0).count();
-    if zeros > 0 && zeros * 3 > bytes.len() {
-        return Err(TextError::Utf16);
-    }
-    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let at = error.valid_up_to();
-        let line = 1 + bytes[..at].iter().filter(|byte| **byte == b'\n').count();
-        TextError::NotUtf8 { line, byte: bytes[at] }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (units, rest) = bytes.as_chunks::<2>();
-    let units = units.iter().map(|pair| unit(*pair));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or(TextError::Utf16)
 }
 
 /// The first line of a TOML text, from 1, on which something stands that looks as if it belonged there and
@@ -120,16 +97,14 @@ mod tests {
         for bytes in [text.as_bytes(), &marked, &little, &big] {
             assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:x?}");
         }
-        assert_eq!(decode(&little[..little.len() - 1]), Err(TextError::Utf16));
+        let truncated = decode(&little[..little.len() - 1]);
+        assert_eq!(truncated, Err(TextError { line: 1, encoding: "UTF-16LE" }));
     }
 
     #[test]
-    fn another_encoding_is_named_with_the_line() {
-        let unmarked: Vec<u8> = "data = \"d\"".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(decode(&unmarked), Err(TextError::Utf16));
+    fn an_invalid_byte_is_reported_with_its_line() {
         let latin = decode(b"data = \"d\"\n# Stra\xdfe\n").unwrap_err();
-        assert_eq!(latin, TextError::NotUtf8 { line: 2, byte: 0xdf });
-        assert!(latin.to_string().contains("save it as UTF-8"));
+        assert_eq!(latin.to_string(), "line 2 is not valid UTF-8; save the file as UTF-8");
     }
 
     #[test]

@@ -35,6 +35,12 @@ pub(crate) fn parse_seconds(text: &str, max: u32) -> Result<u32, String> {
     })
 }
 
+/// Reads a text file that a person may have saved, with or without a byte-order mark.
+pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
+    forebay_core::text::decode(&fs::read(path).map_err(of_file(path))?)
+        .map_err(|error| Failure::new(Exit::Usage, format!("{}: {error}", path.display())))
+}
+
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);

@@ -514,7 +514,7 @@ mod tests {
         std::fs::write(&path, b"data = \"d\"\n# Gr\xfc\xdfe\n").unwrap();
         let failure = read().unwrap_err();
         let said = failure.message;
-        assert!(said.contains("line 2") && said.contains("save it as UTF-8"), "{said}");
+        assert!(said.contains("line 2") && said.contains("save the file as UTF-8"), "{said}");
     }
 
     #[test]

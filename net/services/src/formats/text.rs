@@ -6,7 +6,7 @@
 use std::fmt::Display;
 use std::io::{self, BufRead as _, BufReader, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 
@@ -30,20 +30,17 @@ pub fn invalid(name: &str, line: u64, message: impl Display) -> BackupError {
 /// An open input.
 pub struct Text {
     pub(crate) name: String,
-    encoding: Option<&'static Encoding>,
     /// Messages may advise the options of `forebay import`.
     pub(crate) has_options: bool,
     bytes: Box<dyn Read>,
-    /// Chosen by the first chunk.
-    decoder: Option<Decoder>,
-    /// Whether all chunks so far were ASCII.
-    is_ascii: bool,
+    decoder: Decoder,
+    is_at_start: bool,
     /// Set when no more text follows.
     end: Option<Result<(), (BackupFault, String)>>,
 }
 
 impl Text {
-    /// `name` is for messages. A byte-order mark overrides `encoding`.
+    /// `name` is for messages. A byte-order mark decides the encoding, else `encoding`, else it is UTF-8.
     pub fn new(
         name: String,
         file: Box<dyn Read>,
@@ -55,15 +52,8 @@ impl Text {
             start if is_zstd(start) => Box::new(Frames::new(file)),
             _ => Box::new(file),
         };
-        Ok(Text {
-            name,
-            encoding,
-            has_options: true,
-            bytes,
-            decoder: None,
-            is_ascii: true,
-            end: None,
-        })
+        let decoder = encoding.unwrap_or(UTF_8).new_decoder();
+        Ok(Text { name, has_options: true, bytes, decoder, is_at_start: true, end: None })
     }
 
     /// Appends more text, and returns false at the end. `line` gives the line on which `out` ends.
@@ -104,24 +94,18 @@ impl Text {
         }
     }
 
-    fn decode(&mut self, mut chunk: &[u8], out: &mut String) -> Result<(), String> {
-        let decoder = match &mut self.decoder {
-            Some(decoder) => decoder,
-            none => none.insert(encoding(chunk, self.encoding)?.new_decoder()),
-        };
-        let encoding = decoder.encoding();
-        // Any bytes are valid in a single-byte encoding, but real text in one is hardly ever valid UTF-8.
-        let is_mislabelled = self.is_ascii && encoding.is_single_byte() && is_utf8(chunk);
-        self.is_ascii &= chunk.is_ascii();
-        if is_mislabelled {
-            chunk = &chunk[..Encoding::ascii_valid_up_to(chunk)];
+    fn decode(&mut self, chunk: &[u8], out: &mut String) -> Result<(), String> {
+        if std::mem::take(&mut self.is_at_start)
+            && let Some((_, advice)) = UNSUPPORTED.iter().find(|it| chunk.starts_with(it.0))
+        {
+            return Err((*advice).to_owned());
         }
-        let bytes_max = decoder.max_utf8_buffer_length_without_replacement(chunk.len());
+        let bytes_max = self.decoder.max_utf8_buffer_length_without_replacement(chunk.len());
         out.reserve(bytes_max.expect("a chunk is small"));
         let is_last = matches!(self.end, Some(Ok(())));
-        let name = encoding.name();
-        match decoder.decode_to_string_without_replacement(chunk, out, is_last).0 {
-            _ if is_mislabelled => Err(format!("this is UTF-8, not {name}: omit --encoding")),
+        let (result, _) = self.decoder.decode_to_string_without_replacement(chunk, out, is_last);
+        let name = self.decoder.encoding().name();
+        match result {
             DecoderResult::InputEmpty => Ok(()),
             _ if !self.has_options => {
                 Err(format!("this is not valid {name}: save the file as UTF-8"))
@@ -131,29 +115,6 @@ impl Text {
                  countries needs --encoding windows-1252"
             )),
         }
-    }
-}
-
-/// The encoding of a file that begins with `start`.
-fn encoding(start: &[u8], named: Option<&'static Encoding>) -> Result<&'static Encoding, String> {
-    if let Some((_, advice)) = UNSUPPORTED.iter().find(|(magic, _)| start.starts_with(magic)) {
-        return Err((*advice).to_owned());
-    }
-    // In UTF-16, every other byte of ASCII text is zero.
-    let has_zeros = |first: usize| {
-        let bytes = start.iter().take(16).skip(first).step_by(2);
-        bytes.filter(|byte| **byte == 0).count() * 3 > start.len().min(16)
-    };
-    let guessed = [(1, UTF_16LE), (0, UTF_16BE)].into_iter().find(|(first, _)| has_zeros(*first));
-    let marked = Encoding::for_bom(start).map(|(encoding, _)| encoding);
-    Ok(marked.or(named).or(guessed.map(|(_, encoding)| encoding)).unwrap_or(UTF_8))
-}
-
-/// Whether a chunk is UTF-8 and more than ASCII. Its last character may be incomplete.
-fn is_utf8(chunk: &[u8]) -> bool {
-    match std::str::from_utf8(chunk) {
-        Ok(text) => !text.is_ascii(),
-        Err(error) => error.error_len().is_none() && !chunk[..error.valid_up_to()].is_ascii(),
     }
 }
 

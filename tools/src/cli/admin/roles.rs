@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use forebay_dynamodb::auth::{
     ACCOUNT, AccessCommand, Entry, Grants, Issuer, IssuerKeys, KeySource, PolicyKind, Secret,
 };
-use forebay_server::exit::{Exit, Failure, of_file};
+use forebay_server::exit::{Exit, Failure};
 use forebay_server::{console, issuer_keys};
 use rand::Rng as _;
 use serde_json::json;
 
 use super::policies::{change, columns, connect, find, name, read_list, tag};
 use crate::cli::connection::Connection;
-use crate::common::read_policy;
+use crate::common::{read_policy, read_text};
 
 const EXAMPLES: &str = "Examples:
   forebay admin issuers put https://id.example.com --keys-url https://id.example.com/keys
@@ -190,9 +190,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
 }
 
 pub(super) fn run_issuers(args: &IssuerArgs, connection: &Connection) -> Result<(), Failure> {
-    let (cluster, read) = (connect(connection)?, |file: &PathBuf| {
-        std::fs::read_to_string(file).map_err(of_file(file))
-    });
+    let (cluster, read) = (connect(connection)?, |file: &PathBuf| read_text(file));
     match &args.command {
         IssuerCommand::Put { url, keys, keys_url, keys_ca } => {
             let authority = keys_ca.as_ref().map(read).transpose()?;

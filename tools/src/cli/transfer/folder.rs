@@ -19,7 +19,7 @@ use forebay_services::formats::without_position;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
-use crate::common::write_whole;
+use crate::common::{read_text, write_whole};
 
 const UNFINISHED: &str = "unfinished.json";
 const DATA: &str = "data";
@@ -179,8 +179,7 @@ impl Folder {
 
     fn read<T: for<'de> Deserialize<'de>>(&self, name: &str) -> Result<T, Failure> {
         let path = self.path.join(name);
-        let text = fs::read_to_string(&path).map_err(of_file(&path))?;
-        serde_json::from_str(&text)
+        serde_json::from_str(&read_text(&path)?)
             .map_err(|error| Failure::new(Exit::Damage, format!("{}: {error}", path.display())))
     }
 }

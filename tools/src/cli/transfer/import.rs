@@ -32,7 +32,7 @@ const EXAMPLES: &str = "Examples:
 
 JSON can be lines or an array of items, plain or in DynamoDB JSON, the output of `aws dynamodb scan`, or a NoSQL
 Workbench model. A CSV header must name the table's key; columns are text unless --types or the header (total:N)
-gives a type. The format, Amazon Ion, gzip, zstd, the separator and UTF-16 are detected.
+gives a type. The format, Amazon Ion, gzip, zstd and the separator are detected.
 
 A local input is checked first: an invalid or ambiguous line is reported, and nothing is stored. An imported item
 replaces the item with its key; other items stay. To resume a killed import, repeat the command.";
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// The sort key, if the table must be created
     #[arg(long, value_name = "NAME:TYPE", value_parser = attribute, requires = "key")]
     sort: Option<KeyAttribute>,
-    /// The file's encoding, such as windows-1252, if it is neither UTF-8 nor UTF-16
+    /// The encoding of a file without a byte-order mark, such as windows-1252 [default: UTF-8]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
     /// Of several items with the same key, keep the last

@@ -23,7 +23,6 @@ fn every_way_to_save_a_sheet_gives_the_same_items() {
         ("byte-order mark", marked.clone().into()),
         ("UTF-16, as Excel's Unicode text", utf16(&marked, u16::to_le_bytes)),
         ("big-endian", utf16(&marked, u16::to_be_bytes)),
-        ("UTF-16 without a mark", utf16(GUESTS, u16::to_le_bytes)),
         ("gzip", gzip(GUESTS)),
         ("semicolons", semicolons.clone().into()),
         ("Excel's directive", format!("sep=;\r\n{semicolons}").into()),
@@ -48,13 +47,21 @@ fn every_way_to_save_a_sheet_gives_the_same_items() {
 }
 
 #[test]
+fn a_byte_order_mark_decides_the_encoding_and_otherwise_the_option_does() {
+    let marked = format!("\u{feff}{GUESTS}");
+    assert_eq!(import_guests(marked, "--encoding latin1").unwrap().items, guests());
+    let unmarked = utf16(GUESTS, u16::to_le_bytes);
+    assert_rejected(import_guests(&unmarked, ""), "--encoding");
+    assert_eq!(import_guests(&unmarked, "--encoding utf-16le").unwrap().items, guests());
+}
+
+#[test]
 fn a_wrong_encoding_is_rejected_not_replaced() {
     let western: Vec<u8> = GUESTS.chars().map(|c| c as u8).collect();
     assert_eq!(import_guests(&western, "--encoding windows-1252").unwrap().items, guests());
     for options in ["", "--encoding utf-8"] {
         assert_rejected(import_guests(&western, options), "line 2: this is not valid UTF-8");
     }
-    assert_rejected(import_guests(GUESTS, "--encoding latin1"), "line 2: this is UTF-8");
     assert_rejected(import(b"id\na\n\x81", "--encoding shift_jis"), "line 3: this is not valid");
     let utf16 = utf16("\u{feff}id\na\nb", u16::to_le_bytes);
     assert_rejected(import(&utf16[..utf16.len() - 1], ""), "line 3: this is not valid UTF-16LE");

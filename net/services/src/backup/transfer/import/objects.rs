@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use forebay_archive::{Bucket, ObjectError, Runtime, timeout};
+use forebay_core::text;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{Place, TransferRequest};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -85,13 +86,14 @@ pub(in crate::backup::transfer) async fn inspect(
     bucket: &Bucket,
     request: &TransferRequest,
 ) -> Result<Place> {
-    let read = async |key: String| match bucket
-        .download(runtime, &key, Some(0..MANIFEST_BYTES_MAX))
-        .await
-    {
-        Err(ObjectError::NotFound) => Ok(None),
-        read => read.map(|it| Some(String::from_utf8_lossy(&it.0).into_owned())).map_err(of_bucket),
-    };
+    let read =
+        async |key: String| match bucket.download(runtime, &key, Some(0..MANIFEST_BYTES_MAX)).await
+        {
+            Err(ObjectError::NotFound) => Ok(None),
+            read => text::decode(&read.map_err(of_bucket)?.0)
+                .map(Some)
+                .map_err(|error| invalid(format!("{key}: {error}"))),
+        };
     let (mut found, own) = (Vec::new(), format!("{}/", request.prefix.trim_matches('/')));
     let is_listed = timeout(runtime, CALL_LISTING, list(bucket, request, &mut found))
         .await
