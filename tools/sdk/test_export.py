@@ -15,6 +15,7 @@ class Export(Case):
         self.directory = self.enterContext(tempfile.TemporaryDirectory())
 
     def transfer(self, verb, table, path="folder", *options):
+        options += ("--scan",) * (verb == "export")
         result = forebay(verb, table, f"{self.directory}/{path}", "--node", self.dev.node, *options)
         self.assertEqual(result.returncode, 0, result.stderr)
         return result.stderr

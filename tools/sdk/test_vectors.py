@@ -149,7 +149,7 @@ class Vectors(Case):
         invalid("PAY_PER_REQUEST", self.client.update_table, BillingMode="PROVISIONED", ProvisionedThroughput=units)
 
         self.assertNotIn("definition:", Copy(self, name, self.dev.url, self.dev.url).run("--to-table", "copied", "--finish"))
-        for words in [("export", name), ("import", "imported")]:
+        for words in [("export", "--scan", name), ("import", "imported")]:
             forebay(*words, f"{self.dev.directory}/export/", "--node", self.dev.node).check_returncode()
         for it in [name, "copied", "imported"]:
             self.assertLessEqual(index.items(), self.indexes(it)[0].items())

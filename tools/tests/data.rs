@@ -143,7 +143,7 @@ fn indexes_ttl_and_tail_work_across_a_split() {
     let exported = scratch().unwrap();
     let folder = exported.path().join("users");
     let folder = crate::support::text(&folder);
-    assert_eq!(code(&shell.run(&["export", "users", folder])), 0);
+    assert_eq!(code(&shell.run(&["export", "users", folder, "--scan"])), 0);
     for (copy, sort) in [("same", "age:N"), ("other", "year:N")] {
         assert_eq!(code(&shell.run(&["import", copy, folder])), 0);
         let listed = |sort| format!("by-city\tglobal\tcity:S,{sort}\tall\tready\n");

@@ -193,7 +193,10 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
 
     let namesake = create_key(&node, "app");
     (0..2).for_each(|_| drop(well(restore(&key))));
-    assert_eq!((expected.lines().count(), well(run(&node, "export orders -"))), (3, expected));
+    assert_eq!(
+        (expected.lines().count(), well(run(&node, "export orders - --scan"))),
+        (3, expected)
+    );
     let rights = well(run(&node, "admin rights list"));
     assert!(rights.starts_with("client.shop: read orders\nclient.stolen: no rights\n"), "{rights}");
     let sse = json!({ "TableName": "orders", "SSESpecification": { "Enabled": true } });

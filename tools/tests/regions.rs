@@ -203,7 +203,10 @@ async fn a_regions_certificate_replicates_and_can_do_nothing_else_and_a_backup_h
     well(&on(0, "backup create users monday"));
     well(&on(0, "restore users --to copy --backup monday"));
     assert_eq!(well(&on(0, "scan copy")), expected);
-    assert_eq!(well(&on(0, "export users - --backup monday")), well(&on(0, "export copy -")));
+    assert_eq!(
+        well(&on(0, "export users - --backup monday")),
+        well(&on(0, "export copy - --scan"))
+    );
 
     let read = |name: &str| fs::read_to_string(dir.path().join("eu").join(name)).unwrap();
     let tls = ClientTls::of_region(

@@ -131,6 +131,34 @@ async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
 }
 
 #[tokio::test]
+async fn an_export_or_a_restore_without_a_time_has_every_acknowledged_write_or_fails() {
+    let Some(dir) = scratch() else { return };
+    let (node, client) = start(dir.path(), "data").await;
+    let run = |line: &str| run(&node, line);
+    wait_for("archiving", || code(&run("backup list")) == 0);
+    let table = create(&client, "orders", 3).await;
+    put_patiently(&table, &Item::new().with("id", "first")).await;
+    let exported = well(run("export orders -"));
+    assert!(stdout(&exported).contains("first") && stderr(&exported).contains("; as of 20"));
+    put_patiently(&table, &Item::new().with("id", "second")).await;
+    let said = stderr(&well(run("restore orders --to copy")));
+    assert!(said.contains("2 items") && !said.contains("not included"), "{said}");
+
+    well(run("ttl orders expires"));
+    let folder = dir.path().join("folder");
+    well(run(&format!("export orders {}", text(&folder))));
+    assert!(fs::read_to_string(folder.join("table.json")).unwrap().contains("expires"));
+
+    well(run("archive exclude orders"));
+    refused_with(run("export orders -"), 2, &["is excluded", "--scan"]);
+    refused_with(run("restore orders --to stale"), 2, &["is excluded", "--time latest"]);
+    assert!(stderr(&well(run("restore orders --to stale --time latest"))).contains("not included"));
+    delete(&client, "orders").await;
+    assert!(stderr(&run("export orders -")).contains("no table orders"));
+    node.stop();
+}
+
+#[tokio::test]
 #[cfg_attr(quick, ignore = "slow")]
 async fn timestamps_two_days_ahead_are_reported_and_harm_no_backup_or_transaction() {
     let Some(dir) = scratch() else { return };
@@ -160,7 +188,9 @@ async fn timestamps_two_days_ahead_are_reported_and_harm_no_backup_or_transactio
         let refused = run(&node, &format!("restore orders --to second --time {time}"));
         refused_with(refused, 2, &["a wrong clock"]);
     }
-    assert!(stderr(&well(run(&node, "restore orders --to latest"))).contains("backlog"));
+    assert!(
+        stderr(&well(run(&node, "restore orders --to latest --time latest"))).contains("backlog")
+    );
     assert!(stdout(&well(run(&node, "archive verify orders"))).contains("backlog"));
     let ahead = node.metric("forebay_shard_timestamps_ahead_nanoseconds{shard=\"0\"}");
     assert_eq!(ahead.div_ceil(3_600_000_000_000), 48);
@@ -180,7 +210,7 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     };
     let results = table.batch_write(&(0..ITEMS).map(put).collect::<Vec<_>>()).await.unwrap();
     assert!(results.iter().all(Result::is_ok));
-    let backed_up = stdout(&well(run("export orders -")));
+    let backed_up = stdout(&well(run("export orders - --scan")));
 
     wait_for("archiving", || code(&run("backup list")) == 0);
     well(run("ttl orders expires"));
@@ -213,7 +243,7 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     let said = stderr(&well(run("restore orders --to orders")));
     assert!(said.contains("resuming") && said.contains("Z after "), "{said}");
     assert!(said.contains("forebay ttl orders 'expires'"), "{said}");
-    assert!(stdout(&well(run("export orders -"))) == backed_up);
+    assert!(stdout(&well(run("export orders - --scan"))) == backed_up);
     assert_eq!(client.table("orders").await.unwrap().ttl().await.unwrap(), None);
 
     let without_a_cluster = ["backup", "list", "--archive", text(&archive)];

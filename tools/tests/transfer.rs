@@ -133,7 +133,7 @@ fn a_table_comes_back_whole_although_everything_was_killed() {
     assert!(words.contains("resuming after") && words.contains("401 items stored"), "{words}");
     assert!(!mark.exists());
 
-    let export = ["export", "things", "@copy", "--file-bytes", "1KiB"];
+    let export = ["export", "things", "@copy", "--scan", "--file-bytes", "1KiB"];
     let folder = place.dir.path().join("copy");
     place.killed_at(&export, &folder.join("unfinished.json"), || {
         fs::remove_dir_all(&folder).unwrap();
@@ -149,6 +149,18 @@ fn a_table_comes_back_whole_although_everything_was_killed() {
     let items = place.items("things");
     assert_eq!(items.len(), 401);
     assert!(items == place.items("again"), "the copy differs");
+}
+
+#[test]
+fn an_export_without_an_archive_fails_and_names_the_scan() {
+    let Some(place) = Place::new() else { return };
+    place.does(&["tables", "create", "shop", "--key", "id:S"]);
+    for cause in ["this cluster has no archive", "Add --scan"] {
+        place.refuses(&["export", "shop", "@shop.json"], cause);
+    }
+    place.refuses(&["export", "absent", "@shop.json"], "no table absent");
+    place.refuses(&["export", "shop", "-", "--scan", "--time", "now"], "cannot be used with");
+    place.does(&["export", "shop", "@shop.json", "--scan"]);
 }
 
 #[test]
@@ -174,14 +186,14 @@ fn a_spreadsheet_goes_in_and_comes_out() {
     ];
     assert_eq!(place.items("orders"), expected);
 
-    place.does(&["export", "orders", "@out.csv", "--types", "--separator", ";", "--bom"]);
+    place.does(&["export", "orders", "@out.csv", "--scan", "--types", "--separator", ";", "--bom"]);
     let out = fs::read_to_string(place.dir.path().join("out.csv")).unwrap();
     assert!(out.starts_with("\u{feff}customer:S;day:N;"), "{out}");
-    place.refuses(&["export", "orders", "@out.csv"], "exists");
+    place.refuses(&["export", "orders", "@out.csv", "--scan"], "exists");
     place.does(&["import", "back", "@out.csv", "--key", "customer:S", "--sort", "day:N"]);
     assert_eq!(place.items("back"), expected);
 
-    place.does(&["export", "orders", "@plain.csv"]);
+    place.does(&["export", "orders", "@plain.csv", "--scan"]);
     let plain = fs::read_to_string(place.dir.path().join("plain.csv")).unwrap();
     let mut lines: Vec<&str> = plain.lines().collect();
     lines.sort_unstable();
@@ -210,13 +222,20 @@ fn pipes_keep_every_type_and_a_rejected_input_leaves_nothing() {
     let every = place.items("every");
     assert_eq!(import("every", "{\"id\":\"a\"}\n{\"id\":", &[]).0, 2);
     assert_eq!(place.items("every"), every);
-    assert_eq!(import("exported", &stdout(&place.run(&["export", "every", "-"])), &[]).0, 0);
+    assert_eq!(
+        import("exported", &stdout(&place.run(&["export", "every", "-", "--scan"])), &[]).0,
+        0
+    );
     assert_eq!(place.items("exported"), every);
     place.does(&["tables", "create", "scanned", "--key", "id:S"]);
     assert_eq!(code(&place.pipes(&["put", "scanned"], &every[0])), 0);
     assert_eq!(place.items("scanned"), every);
     assert!(place.does(&["scan", "every"]).contains("--dynamodb keeps them"));
-    assert!(place.does(&["export", "every", "@plain.csv"]).contains("--types keeps every value"));
+    assert!(
+        place
+            .does(&["export", "every", "@plain.csv", "--scan"])
+            .contains("--types keeps every value")
+    );
 }
 
 #[test]
@@ -257,7 +276,7 @@ fn every_command_waits_out_a_throttle() {
         &["get", "slow", "large"],
         &["query", "slow", "large"],
         &["scan", "slow"],
-        &["export", "slow", "@slow.json"],
+        &["export", "slow", "@slow.json", "--scan"],
         &["put", "slow", "{\"id\":\"put\"}"],
         &["delete", "slow", "doomed"],
         &["import", "slow", "@one.csv"],
@@ -284,18 +303,18 @@ fn an_export_mixes_in_no_items_of_an_earlier_export_or_of_a_recreated_table() {
     create();
     place.does(&["put", "shop", "{\"id\":\"old\"}"]);
     // A command that is killed during its conversion leaves such a folder.
-    place.does(&["export", "shop", "@earlier"]);
+    place.does(&["export", "shop", "@earlier", "--scan"]);
     let path = |name: &str| place.dir.path().join(name);
     fs::rename(path("earlier"), path("first.json.unfinished")).unwrap();
     let large = format!("{{\"id\":\"large\",\"x\":\"{}\"}}", "x".repeat(390_000));
     assert_eq!(code(&place.pipes(&["put", "shop"], &large)), 0);
-    place.does(&["export", "shop", "@first.json"]);
+    place.does(&["export", "shop", "@first.json", "--scan"]);
     assert!(fs::read_to_string(path("first.json")).unwrap().contains("large"));
 
     // The debt of this read holds the next export back while its table is replaced.
     place.set_capacity("shop", &["--read-units", "1", "--write-units", "1"]);
     place.does(&["get", "shop", "large"]);
-    let mut export = place.command(&["export", "shop", "@second.json"]).spawn().unwrap();
+    let mut export = place.command(&["export", "shop", "@second.json", "--scan"]).spawn().unwrap();
     let mut messages = BufReader::new(export.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(messages.next().unwrap().contains("throttled"));
     let signal = |name: &str| Command::new("kill").args([name, &export.id().to_string()]).status();
@@ -320,7 +339,7 @@ fn a_tables_capacity_goes_with_it() {
     place.does(&["tables", "create", "limited", "--key", "id:S"]);
     place.does(&["put", "limited", "{\"id\":\"a\"}"]);
     let limit = shown("limited", &["--read-units", "400", "--write-units", "30"]);
-    place.does(&["export", "limited", "@limited"]);
+    place.does(&["export", "limited", "@limited", "--scan"]);
     let words = place.does(&["import", "again", "@limited"]);
     assert!(
         words.contains("restored the capacity of table again: 400 read units and 30 write"),
@@ -351,7 +370,7 @@ async fn a_table_that_is_made_again_is_divided_for_the_capacity_that_it_had() {
     let table = create(&nodes.connect_patiently().await, "large", 4).await;
     put_patiently(&table, &Item::new().with("id", "a")).await;
     let (had, _) = does(&[&["admin", "table", &at[0], "large"], &limit[..]].concat());
-    does(&["export", "large", text(&copy), "--node", &all]);
+    does(&["export", "large", text(&copy), "--scan", "--node", &all]);
     let (_, said) = does(&["import", "again", text(&copy), "--node", &all]);
     assert!(said.contains("needs 4 partitions, and has 3: splitting"), "{said}");
     assert!(said.contains("restored the capacity of table again: 10000 read units"), "{said}");

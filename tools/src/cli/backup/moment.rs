@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use forebay_archive::{ClusterId, HistoryChoice};
+use forebay_archive::{ArchivedTable, ClusterId, HistoryChoice};
 use forebay_core::size::ByteSize;
+use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::RestorePoint;
 use forebay_server::archive::access;
 use forebay_server::console;
@@ -26,14 +27,20 @@ const UNIX_SECONDS_MAX: u64 = 1 << 33;
 enum Time {
     UnixMillis(u64),
     Ago(Duration),
+    /// The last time that the archive has.
+    Latest,
 }
+
+const NOW: Time = Time::Ago(Duration::ZERO);
 
 impl Time {
     fn parse(text: &str) -> Result<Time, String> {
         let text = text.trim();
         let seconds = text.strip_prefix('@').unwrap_or(text).parse::<f64>().ok();
         let time = if text == "now" {
-            Some(Time::Ago(Duration::ZERO))
+            Some(NOW)
+        } else if text == "latest" {
+            Some(Time::Latest)
         } else if let Some(duration) = text.strip_suffix("ago") {
             humantime::parse_duration(duration.trim()).ok().map(Time::Ago)
         } else if let Some(seconds) = seconds {
@@ -45,20 +52,24 @@ impl Time {
         };
         time.ok_or_else(|| {
             "write a time with its zone (2026-03-01T14:30:00Z, '2026-03-01 15:30:00+01:00'), Unix seconds, \
-             '10m ago' or now"
+             '10m ago', now or latest"
                 .to_owned()
         })
     }
 
-    fn unix_millis(self) -> u64 {
+    /// None for the latest time, which only the archive knows.
+    fn unix_millis(self) -> Option<u64> {
         match self {
-            Time::UnixMillis(millis) => millis,
-            Time::Ago(ago) => {
-                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                now.saturating_sub(ago).as_millis() as u64
-            }
+            Time::UnixMillis(millis) => Some(millis),
+            Time::Ago(ago) => Some(unix_millis_before(ago)),
+            Time::Latest => None,
         }
     }
+}
+
+fn unix_millis_before(ago: Duration) -> u64 {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    now.saturating_sub(ago).as_millis() as u64
 }
 
 /// The option that settles an archive's ambiguous times.
@@ -79,7 +90,8 @@ impl HistoryArgs {
 /// A time or a backup, and the archive that has it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Moment {
-    /// The table as it was then: 2026-03-01T14:30:00Z, Unix seconds, '10m ago' or now
+    /// The table as it was then: 2026-03-01T14:30:00Z, Unix seconds, '10m ago', now, or the latest in the archive
+    /// [default: now for a live table]
     #[arg(long, value_parser = Time::parse)]
     time: Option<Time>,
     /// The table as a backup has it
@@ -108,22 +120,23 @@ impl Moment {
             || archive.settings().is_some()
     }
 
-    /// The time, unless it is the present, and the backup. None if other options select the table.
+    /// The time, unless it is the present, and the backup. None if other options select the state.
     pub(crate) fn of_own_cluster(&self) -> Option<(Option<u64>, Option<String>)> {
         let is_own = self.table_id.is_none()
+            && self.time != Some(Time::Latest)
             && self.cluster_id.is_none()
             && self.history.choice().is_none()
             && self.archive.settings().is_none();
-        let time = self.time.filter(|it| *it != Time::Ago(Duration::ZERO));
-        is_own.then(|| (time.map(Time::unix_millis), self.backup.clone()))
+        let time = self.time.filter(|it| *it != NOW);
+        is_own.then(|| (time.and_then(Time::unix_millis), self.backup.clone()))
     }
 
     /// The time for a restore of all tables.
     pub(super) fn when(&self) -> When {
         match self.time {
-            None => When::Latest,
+            None | Some(Time::Latest) => When::Latest,
             Some(Time::UnixMillis(millis)) => When::Exactly(millis),
-            Some(ago) => When::Relative(ago.unix_millis()),
+            Some(Time::Ago(ago)) => When::Relative(unix_millis_before(ago)),
         }
     }
 
@@ -135,7 +148,7 @@ impl Moment {
                 let cluster = connection.connect_as_operator().await?;
                 let state = cluster.archive_state().await?;
                 let (stored, active) = (state.archive, state.encryption.key);
-                let message = "this cluster has no archive; name one with --archive";
+                let message = "this cluster has no archive, and --archive names none";
                 let stored = stored.ok_or_else(|| Failure::new(Exit::Usage, message))?;
                 let keys = self.archive.keys_of_cluster(active, connection.certificates())?;
                 (stored.settings, keys, Some((cluster, ClusterId(stored.cluster_id))))
@@ -147,31 +160,45 @@ impl Moment {
         Ok((access, Catalog { archive, own, only: self.cluster_id }))
     }
 
-    /// Finds the state in the archive. For a time of the last seconds, it waits for the archive to reach it.
+    /// The table of this name that clients can use now, unless the options select another.
+    pub(crate) async fn live(
+        &self,
+        catalog: &Catalog,
+        table: &str,
+    ) -> Result<Option<ArchivedTable>, Failure> {
+        Ok(catalog.live(table).await?.filter(|it| {
+            self.table_id.is_none_or(|id| id == it.key.id)
+                && it.definition.record.status != TableStatus::Deleting
+                && !it.definition.settings.is_closed()
+        }))
+    }
+
+    /// Finds the state in the archive. Without a time, that is the present of a live table, and the latest state of
+    /// any other. For a time of the last seconds, it waits for the archive to reach it.
     pub(crate) async fn find(
         &self,
         access: &Access,
         catalog: &Catalog,
         table: &str,
     ) -> Result<Found, Failure> {
-        let point = match (&self.backup, self.time) {
+        let patience = CATCH_UP + 2 * Duration::from_millis(access.settings.interval_millis);
+        let is_default = self.backup.is_none() && self.history.choice().is_none();
+        if self.time.map_or(is_default, |time| time == NOW)
+            && let Some(live) = self.live(catalog, table).await?
+        {
+            return find_present(catalog, live, patience).await;
+        }
+        let point = match (&self.backup, self.time.and_then(Time::unix_millis)) {
             (Some(backup), _) => RestorePoint::Backup(backup.clone()),
-            (None, Some(time)) => RestorePoint::UnixMillis(time.unix_millis()),
+            (None, Some(millis)) => RestorePoint::UnixMillis(millis),
             (None, None) => RestorePoint::Latest,
         };
-        let patience = CATCH_UP + 2 * Duration::from_millis(access.settings.interval_millis);
-        let recent = Time::Ago(patience).unix_millis()..=Time::Ago(Duration::ZERO).unix_millis();
+        let recent = unix_millis_before(patience)..=unix_millis_before(Duration::ZERO);
         if let RestorePoint::UnixMillis(millis) = point
             && recent.contains(&millis)
             && let Some(live) = catalog.live(table).await?
             && live.definition.settings.is_archived()
         {
-            if self.time == Some(Time::Ago(Duration::ZERO))
-                && self.table_id.is_none_or(|id| id == live.key.id)
-            {
-                console::note("waiting for the archive to reach the last acknowledged write");
-                return Ok(catalog.find_present(live, patience).await?);
-            }
             // The search below reports what is wrong.
             let wait =
                 |patience| wait_restorable(&catalog.archive, live.key, millis * 1000, patience);
@@ -218,7 +245,7 @@ impl Moment {
         };
         let is_same_state = match self.time {
             Some(Time::UnixMillis(millis)) => millis == source.time_micros / 1000,
-            Some(Time::Ago(_)) => source.backup.is_none(),
+            Some(Time::Ago(_) | Time::Latest) => source.backup.is_none(),
             None => backup.is_none() || backup == source.backup,
         };
         Ok(source.name == table
@@ -226,6 +253,29 @@ impl Moment {
             && self.table_id.is_none_or(|id| id == source.key.id)
             && is_same_state)
     }
+}
+
+/// Waits until the archive has every acknowledged write of a live table, and returns that state.
+async fn find_present(
+    catalog: &Catalog,
+    live: ArchivedTable,
+    patience: Duration,
+) -> Result<Found, Failure> {
+    let (cluster, _) = catalog.own.as_ref().expect("the table is live");
+    let unarchived = |why| Failure::new(Exit::Usage, format!("table {} {why}", live.name()));
+    let mut failure = if live.definition.settings.archive_disabled {
+        unarchived("is excluded from the archive")
+    } else if !cluster.archive_state().await?.archive.is_some_and(|it| it.is_on) {
+        unarchived("is not archived, because archiving is stopped")
+    } else {
+        console::note("waiting for the archive to reach the last acknowledged write");
+        match catalog.find_present(live, patience).await {
+            Ok(found) => return Ok(found),
+            Err(error) => error.into(),
+        }
+    };
+    failure.message += "; --time latest takes what the archive has, without later writes";
+    Err(failure)
 }
 
 /// Reports the bytes that a replay has downloaded. Their total is not known in advance.
@@ -260,6 +310,7 @@ mod tests {
         {
             assert_eq!(Time::parse(text), Ok(Time::Ago(Duration::from_secs(seconds))), "{text}");
         }
+        assert_eq!(Time::parse("latest"), Ok(Time::Latest));
         for text in
             ["2026-03-01T12:00:00", "2026-03-01", "1772366400000", "-5", "NaN", "10m", "ago", ""]
         {

@@ -19,7 +19,7 @@ use crate::cli::connection::Connection;
 use crate::cli::progress::Progress;
 
 const EXAMPLES: &str = "Examples:
-  forebay restore orders --to orders-2                     the latest restorable time
+  forebay restore orders --to orders-2                     with every write acknowledged so far
   forebay restore orders --to orders-2 --time '10m ago'
   forebay restore orders --to orders-2 --backup monday
   forebay restore orders --to orders --archive s3://bucket/prefix    from another cluster

@@ -1,13 +1,16 @@
-//! `export`: scans a table, or replays its past state, into a folder. For any other format the folder is temporary, and is then converted.
+//! `export`: replays one moment of a table from the archive, or scans the table, into a folder. For any other format
+//! the folder is temporary, and is then converted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use forebay_archive::Replay;
 use forebay_core::admission::Capacity;
 use forebay_core::calendar::utc;
 use forebay_core::item::{Item, ItemRef};
+use forebay_core::message::ErrorCode;
 use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_dynamodb::transfer::TransferRequest;
@@ -37,9 +40,11 @@ const EXAMPLES: &str = "Examples:
   forebay export users users.csv --types          CSV with types in the header
   forebay export users users.csv --spreadsheet    CSV to edit in a spreadsheet and import again
   forebay export users - | jq .Item               JSON lines on standard output
-  forebay export users users.csv --time '1h ago'  one moment, from the archive; see also --backup
-  forebay export users s3://my-exports/users      one moment, written by all nodes to an allowed bucket
+  forebay export users users.csv --time '1h ago'  an earlier moment; see also --backup
+  forebay export users users.csv --scan           without an archive
+  forebay export users s3://my-exports/users      written by all nodes to an allowed bucket
 
+An export reads one moment from the archive: by default, the one with every write acknowledged so far.
 `forebay import` reads all of these back unchanged. CSV without --types loses the types other than text.
 To resume a killed export, repeat the command.";
 
@@ -60,6 +65,9 @@ pub(crate) struct Args {
     /// Folder: start another data file after this much JSON
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     file_bytes: ByteSize,
+    /// Read the live table instead of the archive; writes during the scan may be missing, also parts of a transaction
+    #[arg(long, conflicts_with_all = ["time", "backup", "table_id", "cluster_id", "history", "archive"])]
+    scan: bool,
     #[command(flatten)]
     moment: Moment,
     #[command(flatten)]
@@ -75,10 +83,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     if let Some(request) = on_nodes::request_for(&args.to) {
         let Some((unix_millis, backup)) =
-            args.moment.of_own_cluster().filter(|_| matches!(format, Format::Folder))
+            args.moment.of_own_cluster().filter(|_| format == Format::Folder && !args.scan)
         else {
             return usage("the nodes write only folders, of their own cluster's tables: omit the file's extension, --format, \
-                 --archive, --cluster-id, --table-id and --history".to_owned());
+                 --scan, --time latest, --archive, --cluster-id, --table-id and --history".to_owned());
         };
         let request = TransferRequest { unix_millis, backup, ..request };
         return block_on(on_nodes::export(&args.connection, &args.table, request));
@@ -100,9 +108,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         _ => export_file(args, format, &with_suffix(&args.to, ".unfinished"))?,
     };
     let Summary { start_time, end_time, .. } = &summary;
-    let when = match args.moment.is_given() {
-        true => format!("as of {start_time}"),
-        false => format!(
+    let when = match args.scan {
+        false => format!("as of {start_time}"),
+        true => format!(
             "read from {start_time} to {end_time}, so writes during that time may be missing"
         ),
     };
@@ -116,7 +124,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn export_folder(args: &Args, folder: &Folder, with_capacity: bool) -> Result<Summary, Failure> {
-    if args.moment.is_given() {
+    if !args.scan {
         return block_on(export_moment(args, folder));
     }
     let (state, schema, settings) = finish(async {
@@ -212,15 +220,23 @@ async fn read(table: &Table, folder: &Folder, file_bytes: u64) -> Result<Unfinis
     }
 }
 
-/// Reads the table's past state, or what is left of it, from the archive into the folder.
-async fn export_moment(args: &Args, folder: &Folder) -> Result<Summary, Failure> {
-    let (access, catalog) = args.moment.open(&args.connection).await?;
+/// Finds the moment in the archive, or the one at which a killed export began, and opens its items.
+async fn open_moment(
+    Args { table, moment, connection, .. }: &Args,
+    folder: &Folder,
+) -> Result<(Unfinished, Definition, Replay), Failure> {
+    let (access, catalog) = moment.open(connection).await?;
+    let live = moment.live(&catalog, table).await?;
+    // Without options, a deleted namesake or a backup must not pass for the table.
+    if live.is_none() && !moment.is_given() {
+        return Err(Failure::new(Exit::Usage, format!("there is no open table {table}")));
+    }
     let state = match folder.unfinished()? {
         Some(state) => state,
         None => {
-            let found = args.moment.find(&access, &catalog, &args.table).await?;
+            let found = moment.find(&access, &catalog, table).await?;
             Unfinished {
-                table: args.table.clone(),
+                table: table.clone(),
                 created_unix_millis: found.table.definition.record.created_unix_millis,
                 started_unix_seconds: unix_seconds(),
                 resume: None,
@@ -229,14 +245,46 @@ async fn export_moment(args: &Args, folder: &Folder) -> Result<Summary, Failure>
             }
         }
     };
-    let source = match state.source.clone() {
-        Some(source) if args.moment.may_mean(&catalog, &args.table, &source).await? => source,
+    let source = match &state.source {
+        Some(source) if moment.may_mean(&catalog, table, source).await? => source,
         _ => return Err(of_another_table(folder)),
     };
-    let archived = source.table(&catalog.archive).await?.definition;
-    let capacity = archived.record.capacity.unwrap_or_default();
-    let definition = Definition::new(archived.record.schema, capacity, archived.settings);
+    // The archive gets a changed definition only after a while.
+    let exported = match live.filter(|it| it.key == source.key && source.backup.is_none()) {
+        Some(live) => live.definition,
+        None if moment.is_given() => source.table(&catalog.archive).await?.definition,
+        None => return Err(of_another_table(folder)),
+    };
+    let capacity = exported.record.capacity.unwrap_or_default();
+    let definition = Definition::new(exported.record.schema, capacity, exported.settings);
     let replay = source.replay(&catalog.archive, reading_progress()).await?;
+    Ok((state, definition, replay))
+}
+
+/// Adds the advice to scan to a failure of the archive, if a scan can find the table.
+async fn advise_scan(args: &Args, mut failure: Failure) -> Failure {
+    let Ok(client) = args.connection.connect().await else { return failure };
+    match client.table(&args.table).await {
+        Ok(_) => {
+            failure.message = format!(
+                "cannot export the present state of {} from the archive: {}. Add --scan to read the live table \
+                 instead, which can miss writes that are made meanwhile, also parts of a transaction",
+                args.table, failure.message
+            );
+            failure
+        }
+        Err(error) if error.code() == Some(ErrorCode::UnknownTable) => failed(error),
+        Err(_) => failure,
+    }
+}
+
+/// Reads one moment of the table, or what is left of it, from the archive into the folder.
+async fn export_moment(args: &Args, folder: &Folder) -> Result<Summary, Failure> {
+    let (state, definition, replay) = match open_moment(args, folder).await {
+        Err(failure) if !args.moment.is_given() => return Err(advise_scan(args, failure).await),
+        opened => opened?,
+    };
+    let span = [state.source.as_ref().expect("it is of a moment").time_micros; 2].map(time);
     let mut output = Output::begin(folder, state, args.file_bytes.0)?;
     let mut progress = Progress::new("exporting", replay.totals().items);
     let mut items = replay.items(output.resume_key()?.as_deref()).await.map_err(of_archive)?;
@@ -249,7 +297,6 @@ async fn export_moment(args: &Args, folder: &Folder) -> Result<Summary, Failure>
         }
         progress.update(output.items, output.items);
     }
-    let span = [source.time_micros; 2].map(time);
     folder.finish(&output.end()?, &definition, span)
 }
 
@@ -315,8 +362,9 @@ impl<'a> Output<'a> {
 
 fn of_another_table(folder: &Folder) -> Failure {
     let path = folder.path().display();
-    let message =
-        format!("{path} holds an unfinished export of another table or time: name a new folder");
+    let message = format!(
+        "{path} holds an unfinished export of another table or time: remove it, or name a new folder"
+    );
     Failure::new(Exit::Usage, message)
 }
 
