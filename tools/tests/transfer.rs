@@ -186,14 +186,14 @@ fn a_spreadsheet_goes_in_and_comes_out() {
     ];
     assert_eq!(place.items("orders"), expected);
 
-    place.does(&["export", "orders", "@out.csv", "--scan", "--types", "--separator", ";", "--bom"]);
+    place.does(&["export", "orders", "@out.csv", "--scan", "--separator", ";", "--bom"]);
     let out = fs::read_to_string(place.dir.path().join("out.csv")).unwrap();
     assert!(out.starts_with("\u{feff}customer:S;day:N;"), "{out}");
     place.refuses(&["export", "orders", "@out.csv", "--scan"], "exists");
     place.does(&["import", "back", "@out.csv", "--key", "customer:S", "--sort", "day:N"]);
     assert_eq!(place.items("back"), expected);
 
-    place.does(&["export", "orders", "@plain.csv", "--scan"]);
+    place.does(&["export", "orders", "@plain.csv", "--scan", "--no-types"]);
     let plain = fs::read_to_string(place.dir.path().join("plain.csv")).unwrap();
     let mut lines: Vec<&str> = plain.lines().collect();
     lines.sort_unstable();
@@ -231,11 +231,25 @@ fn pipes_keep_every_type_and_a_rejected_input_leaves_nothing() {
     assert_eq!(code(&place.pipes(&["put", "scanned"], &every[0])), 0);
     assert_eq!(place.items("scanned"), every);
     assert!(place.does(&["scan", "every"]).contains("--dynamodb keeps them"));
-    assert!(
-        place
-            .does(&["export", "every", "@plain.csv", "--scan"])
-            .contains("--types keeps every value")
-    );
+    place.does(&["export", "every", "@default.csv", "--scan"]);
+    place.does(&["import", "every", "@default.csv"]);
+    assert_eq!(place.items("every"), every);
+    let said = place.does(&["export", "every", "@plain.csv", "--scan", "--no-types"]);
+    assert!(said.contains("does not import back unchanged"), "{said}");
+}
+
+#[test]
+fn a_workbench_model_gives_a_new_table_its_indexes() {
+    let Some(place) = Place::new() else { return };
+    let model = r#"{"ModelName":"m","DataModel":[{"TableName":"people",
+        "KeyAttributes":{"PartitionKey":{"AttributeName":"id","AttributeType":"S"}},
+        "GlobalSecondaryIndexes":[{"IndexName":"by-town","Projection":{"ProjectionType":"ALL"},
+            "KeyAttributes":{"PartitionKey":{"AttributeName":"town","AttributeType":"S"}}}],
+        "TableData":[{"id":{"S":"ada"},"town":{"S":"Ulm"}}]}]}"#;
+    fs::write(place.dir.path().join("model.json"), model).unwrap();
+    assert!(place.does(&["import", "people", "@model.json"]).contains("index by-town"));
+    let found = place.run(&["query", "people", "Ulm", "--index", "by-town"]);
+    assert!(stdout(&found).contains("ada"), "{}", stderr(&found));
 }
 
 #[test]

@@ -37,7 +37,7 @@ const EXAMPLES: &str = "Examples:
   forebay export users users-monday               a folder, as DynamoDB exports to S3; also has the key and settings
   forebay export users users.jsonl.gz             one item a line, in DynamoDB JSON
   forebay export users users.json                 one document, as `aws dynamodb scan` prints
-  forebay export users users.csv --types          CSV with types in the header
+  forebay export users users.csv                  CSV with types in the header, such as total:N
   forebay export users users.csv --spreadsheet    CSV to edit in a spreadsheet and import again
   forebay export users - | jq .Item               JSON lines on standard output
   forebay export users users.csv --time '1h ago'  an earlier moment; see also --backup
@@ -45,8 +45,7 @@ const EXAMPLES: &str = "Examples:
   forebay export users s3://my-exports/users      written by all nodes to an allowed bucket
 
 An export reads one moment from the archive: by default, the one with every write acknowledged so far.
-`forebay import` reads all of these back unchanged. CSV without --types loses the types other than text.
-To resume a killed export, repeat the command.";
+`forebay import` reads all of these back unchanged. To resume a killed export, repeat the command.";
 
 /// Write a whole table to a folder, CSV or JSON
 #[derive(Debug, clap::Args)]
@@ -78,8 +77,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let format = args.format.map_or_else(|| Format::of(&args.to, &args.table), Ok)?;
     let (is_stdout, name) = (args.to == Path::new("-"), args.to.display());
     let usage = |message: String| Err(Failure::new(Exit::Usage, message));
-    if !format.is_csv() && (args.csv.types || args.csv.bom || args.csv.spreadsheet) {
-        return usage("--types, --bom and --spreadsheet apply only to CSV and TSV".to_owned());
+    if !format.is_csv() && (args.csv.no_types || args.csv.bom || args.csv.spreadsheet) {
+        return usage("--no-types, --bom and --spreadsheet apply only to CSV and TSV".to_owned());
     }
     if let Some(request) = on_nodes::request_for(&args.to) {
         let Some((unix_millis, backup)) =
@@ -155,7 +154,7 @@ fn export_file(args: &Args, format: Format, temporary: &Path) -> Result<Summary,
     settings::note("a file has only the items; an export to a folder also keeps", &omitted);
     if !lossy.is_empty() {
         console::note(&format!(
-            "CSV without types does not import back unchanged (attributes: {}); --types keeps every value",
+            "CSV without types does not import back unchanged (attributes: {}); omit --no-types to keep every value",
             lossy.join(", ")
         ));
     }

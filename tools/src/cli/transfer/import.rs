@@ -16,7 +16,6 @@ use forebay_server::exit::{Exit, Failure};
 use tokio::runtime::Runtime;
 
 use super::definition::Definition;
-use super::folder::Folder;
 use super::source::Source;
 use super::store::{Checkpoint, store};
 use super::{capacity, csv, key_attributes, on_nodes, settings, with_suffix};
@@ -61,7 +60,7 @@ pub(crate) struct Args {
     /// Of several items with the same key, keep the last
     #[arg(long)]
     keep_last: bool,
-    /// Give a new table only the folder's key and capacity: no indexes, TTL, stream or tags
+    /// Give a new table only the key and capacity of the folder or model: no indexes, TTL, stream or tags
     #[arg(long)]
     no_settings: bool,
     #[command(flatten)]
@@ -103,7 +102,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let schema = schema(args, existing.as_ref(), &source)?;
     let exists = existing.is_some();
 
-    let mut definition = source.folder().map(Folder::table).transpose()?.flatten();
+    let mut definition = match source.definition() {
+        // An item can resemble a model. The check below knows the key, so it reports only a real model's errors.
+        Err(_) if !source.is_folder() => None,
+        definition => definition?,
+    };
     if args.no_settings {
         definition =
             definition.map(|it| Definition::new(it.schema, it.capacity, TableSettings::default()));
@@ -232,7 +235,7 @@ fn schema(
         }
         (Some(existing), _) => Ok(existing.clone()),
         (None, Some(named)) => Ok(named),
-        (None, None) => source.schema()?.ok_or_else(|| {
+        (None, None) => source.definition()?.map(|it| it.schema).ok_or_else(|| {
             let table = &args.table;
             usage(format!(
                 "there is no table {table}: name its key, such as --key id:S, to create it"

@@ -14,6 +14,7 @@ use forebay_net::client::availability::unix_seconds;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::formats::ion;
 
+use super::definition::Definition;
 use super::duplicates::{Keys, Position};
 use super::folder::Folder;
 use super::input::Input;
@@ -90,8 +91,8 @@ impl Source {
         Ok(Source { table, format: Format::Folder(folder, counts), files, copy: None })
     }
 
-    pub(super) fn folder(&self) -> Option<&Folder> {
-        if let Format::Folder(folder, _) = &self.format { Some(folder) } else { None }
+    pub(super) fn is_folder(&self) -> bool {
+        matches!(self.format, Format::Folder(..))
     }
 
     pub(super) fn is_csv(&self) -> bool {
@@ -102,12 +103,12 @@ impl Source {
         self.copy.is_some()
     }
 
-    /// The table's key, if the source contains it.
-    pub(super) fn schema(&self) -> Result<Option<KeySchema>, Failure> {
+    /// The table's key and settings, if the source contains them.
+    pub(super) fn definition(&self) -> Result<Option<Definition>, Failure> {
         match &self.format {
-            Format::Folder(folder, _) => Ok(folder.table()?.map(|it| it.schema)),
+            Format::Folder(folder, _) => folder.table(),
             Format::Json if is_ion(&self.files[0])? => Ok(None),
-            Format::Json => json::schema(&self.files[0], &self.table),
+            Format::Json => json::model(&self.files[0], &self.table),
             Format::Csv(_) => Ok(None),
         }
     }

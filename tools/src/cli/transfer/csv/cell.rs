@@ -96,7 +96,7 @@ pub(super) fn parse(
     match kind.0 {
         "S" => Ok(Value::S(cell.to_owned())),
         "B" => json::bytes(text).map(Value::B),
-        "AUTO" => parse(cell, Kind::guess(cell), false, &ReadOptions::default()),
+        "AUTO" => parse(cell, Kind::guess(cell), false, options),
         "NULL" => Ok(Value::Null),
         _ if text == "null" => Ok(Value::Null),
         "N" => number(text, options).map(Value::N),
@@ -158,6 +158,13 @@ fn number(text: &str, options: &ReadOptions) -> Result<Number, String> {
                 "{text} has a comma: write 1234.5, or add --decimal-comma if it is the decimal mark"
             ));
         }
+        false if !options.decimal_point && may_group_thousands(text) => {
+            return Err(format!(
+                "{text} is ambiguous in a file without commas between its cells: add --decimal-comma if it means \
+                 {}, or --decimal-point if it is a fraction",
+                text.replace('.', "")
+            ));
+        }
         false => json::number(text)?,
     };
     let is_code = match text.as_bytes() {
@@ -173,6 +180,17 @@ fn number(text: &str, options: &ReadOptions) -> Result<Number, String> {
         ));
     }
     Ok(number)
+}
+
+/// Whether a number is like 15.000, whose point may stand between thousands.
+pub(super) fn may_group_thousands(text: &str) -> bool {
+    matches!(
+        text.trim_start_matches(['+', '-']).split_once('.'),
+        Some((whole, group)) if (1..=3).contains(&whole.len())
+            && !whole.starts_with('0')
+            && group.len() == 3
+            && whole.bytes().chain(group.bytes()).all(|it| it.is_ascii_digit())
+    )
 }
 
 /// Turns 1.234,5 into 1234.5.

@@ -38,6 +38,9 @@ pub(super) struct ReadOptions {
     /// CSV: numbers are written 1.234,5
     #[arg(long)]
     decimal_comma: bool,
+    /// CSV: 1.234 is a fraction, even if the separator is no comma
+    #[arg(long, conflicts_with = "decimal_comma")]
+    decimal_point: bool,
     /// CSV: read 007 and +441234 in number columns as 7 and 441234
     #[arg(long)]
     drop_leading_zeros: bool,
@@ -52,18 +55,24 @@ pub(super) struct ReadOptions {
 // Options of `export`.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(super) struct WriteOptions {
-    /// CSV: name each column's type, such as total:N, so that `import` restores every value
-    #[arg(long)]
-    pub(super) types: bool,
+    /// CSV: write total instead of total:N in the header; `import` then reads every value but the key as text
+    #[arg(long, conflicts_with = "spreadsheet")]
+    pub(super) no_types: bool,
     /// CSV: the character between cells, or `tab` [default: a comma, or a tab in .tsv]
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     pub(super) separator: Option<u8>,
     /// CSV: begin with a byte-order mark, without which Excel misreads ä and é
     #[arg(long)]
     pub(super) bom: bool,
-    /// CSV: --types and --bom, and escape what a spreadsheet would convert or round, such as 01234
+    /// CSV: --bom, and escape what a spreadsheet would convert or round, such as 01234
     #[arg(long)]
     pub(super) spreadsheet: bool,
+}
+
+/// Whether a point in a number can only be the decimal mark. Where 1.234 means 1234, the comma is the decimal mark, so
+/// spreadsheets put another character between cells.
+fn implies_decimal_point(separator: u8, columns: usize) -> bool {
+    separator == b',' && columns > 1
 }
 
 fn typed_name(text: &str) -> Result<(String, Kind), String> {

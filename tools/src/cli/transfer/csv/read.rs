@@ -7,12 +7,12 @@ use forebay_server::exit::Failure;
 
 use super::super::Sink;
 use super::super::input::Input;
-use super::ReadOptions;
 use super::cell::{self, Kind};
 use super::escape::unescape;
 use super::header::{self, Column, Header};
 use super::rows::{Row, Rows};
 use super::totals::Totals;
+use super::{ReadOptions, implies_decimal_point};
 
 /// Skipped rows that a note lists, and rows after an error that can still be totals or notes.
 const FOOTER_ROWS_MAX: usize = 20;
@@ -29,16 +29,12 @@ pub(in crate::cli::transfer) fn read(
         header.columns(schema, options).map_err(|it| input.invalid(header.row.line, it))?;
     let quotes_everything = header.quotes_everything();
     let Header { titles, row: header, mut rows, .. } = header;
+    let decimal_point =
+        options.decimal_point || implies_decimal_point(rows.separator, columns.len());
+    let options = &ReadOptions { decimal_point, ..options.clone() };
     let mut totals = Totals::of(&columns, options.decimal_comma);
     let guesses = vec![Guess::default(); columns.len()];
-    let mut parser = Parser {
-        columns,
-        guesses,
-        options,
-        quotes_everything,
-        console_line: None,
-        has_index: false,
-    };
+    let mut parser = Parser { columns, guesses, options, quotes_everything, console_line: None };
     // `sep=;` is a directive to Excel, not a title.
     let mut skipped: Vec<Row> =
         titles.into_iter().filter(|row| !row.cells[0].starts_with("sep=")).collect();
@@ -135,8 +131,6 @@ struct Parser<'a> {
     quotes_everything: bool,
     /// The first line with a map, list or set in the notation of the DynamoDB console.
     console_line: Option<u64>,
-    /// The first column has no name and holds row numbers, as pandas and R write them.
-    has_index: bool,
 }
 
 impl Parser<'_> {
@@ -155,8 +149,14 @@ impl Parser<'_> {
         let mut item = Item::new();
         for (index, cell) in row.cells.iter().enumerate() {
             let Some(Some(column)) = self.columns.get(index) else {
-                self.unnamed_cell(index, cell.trim())?;
-                continue;
+                if cell.trim().is_empty() {
+                    continue;
+                }
+                return Err(format!(
+                    "cell {} ({:.60}) has no name in the header: name its column, or remove it",
+                    index + 1,
+                    cell.trim()
+                ));
             };
             let (name, is_key) = (column.name.clone(), column.is_key);
             match self.value(index, cell, row.line).map_err(|it| format!("{name}: {it}"))? {
@@ -171,15 +171,6 @@ impl Parser<'_> {
             }
         }
         Ok(item)
-    }
-
-    fn unnamed_cell(&mut self, index: usize, cell: &str) -> Result<(), String> {
-        if index == 0 && cell.parse::<u64>().is_ok() {
-            self.has_index = true;
-        } else if !cell.is_empty() {
-            return Err(format!("cell {} ({cell:.60}) has no name in the header", index + 1));
-        }
-        Ok(())
     }
 
     /// The value of a cell in a named column; None if the cell is empty.
@@ -240,9 +231,6 @@ impl Parser<'_> {
                 "columns without a type are stored as text; to convert those that look otherwise, add --types \
                  {types}"
             )),
-        }
-        if self.has_index {
-            notes.push("left out: the first column, which has row numbers and no name".to_owned());
         }
         Ok(notes)
     }

@@ -52,7 +52,7 @@ pub(super) struct Totals {
     /// None for columns without a name.
     above: Vec<Option<Above>>,
     decimal_comma: bool,
-    /// Only `export --types` types every column, and its rows can be sparse.
+    /// Only `export` types every column, and its rows can be sparse.
     is_export: bool,
     rows: u64,
     doubt: Option<(u64, String)>,

@@ -11,7 +11,7 @@ use super::escape::{begins_blank, escape, is_convertible};
 use super::header::{self, key_kind, name_and_kind};
 use super::rows::needs_quotes;
 use super::totals::is_total_label;
-use super::{SEPARATORS, WriteOptions};
+use super::{SEPARATORS, WriteOptions, implies_decimal_point};
 
 /// Excel saves longer numbers rounded, as 1.23457E+11.
 const SPREADSHEET_NUMBER_CHARS_MAX: usize = 11;
@@ -34,7 +34,6 @@ impl<'a> Layout<'a> {
         schema: &'a KeySchema,
         mut options: WriteOptions,
     ) -> Layout<'a> {
-        options.types |= options.spreadsheet;
         options.bom |= options.spreadsheet;
         let mut layout = Layout {
             schema,
@@ -53,11 +52,10 @@ impl<'a> Layout<'a> {
     pub(in crate::cli::transfer) fn add(&mut self, item: &Item) {
         for (name, value) in &item.0 {
             let is_text = matches!(value, Value::S(text) if !text.is_empty());
-            let is_key = key_attributes(self.schema).any(|key| key.name == *name);
-            if !self.options.types && !is_text && !is_key {
+            if self.options.no_types && !is_text && !self.is_key(name) {
                 self.lossy.insert(name.clone());
             }
-            self.add_column(name, if self.options.types { Kind::of(value) } else { Kind::S });
+            self.add_column(name, if self.options.no_types { Kind::S } else { Kind::of(value) });
         }
     }
 
@@ -77,8 +75,8 @@ impl<'a> Layout<'a> {
     pub(in crate::cli::transfer) fn row(&self, item: &Item, is_last: bool) -> String {
         let mut cells = vec![String::new(); self.header.len()];
         for (name, value) in &item.0 {
-            let kind = self.options.types.then(|| Kind::of(value));
-            cells[self.positions[&(name.clone(), kind)]] = self.cell(value, kind);
+            let kind = (!self.options.no_types).then(|| Kind::of(value));
+            cells[self.positions[&(name.clone(), kind)]] = self.cell(name, value, kind);
         }
         // Quotes around every cell tell `import` that the row is an item.
         let looks_like_footer =
@@ -89,11 +87,11 @@ impl<'a> Layout<'a> {
     }
 
     fn add_column(&mut self, name: &str, kind: Kind) {
-        let column = (name.to_owned(), self.options.types.then_some(kind));
+        let column = (name.to_owned(), (!self.options.no_types).then_some(kind));
         if !self.positions.contains_key(&column) {
             // A name such as `a:N` needs a type, or `import` would take its end for one.
             let needs_type = name_and_kind(name).1.is_some() || name.ends_with(char::is_whitespace);
-            let cell = match self.options.types || needs_type {
+            let cell = match !self.options.no_types || needs_type {
                 true => format!("{name}:{kind}"),
                 false => name.to_owned(),
             };
@@ -102,8 +100,20 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn cell(&self, value: &Value, kind: Option<Kind>) -> String {
-        let text = cell::format(value, kind);
+    fn is_key(&self, name: &str) -> bool {
+        key_attributes(self.schema).any(|key| key.name == name)
+    }
+
+    fn cell(&self, name: &str, value: &Value, kind: Option<Kind>) -> String {
+        let mut text = cell::format(value, kind);
+        // No reader takes 1.2340 for 1234.
+        if matches!(value, Value::N(_))
+            && cell::may_group_thousands(&text)
+            && !implies_decimal_point(self.separator, self.header.len())
+            && (kind.is_some() || self.is_key(name))
+        {
+            text.push('0');
+        }
         let is_needed = match value {
             Value::N(_)
                 if self.options.spreadsheet && text.len() > SPREADSHEET_NUMBER_CHARS_MAX =>

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
+use forebay_core::admission::Capacity;
+use forebay_core::table::{Index, KeyAttribute, KeySchema, KeyType, Projected, TableSettings};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::super::definition::Definition;
 use crate::cli::data::json::{Members, without_position};
 
 /// One table of a document.
 pub(super) struct Table<'t> {
     name: String,
-    pub(super) schema: Option<KeySchema>,
+    /// A model's key and indexes.
+    pub(super) definition: Option<Definition>,
     /// In DynamoDB JSON.
     pub(super) items: Vec<&'t RawValue>,
 }
@@ -21,10 +24,28 @@ pub(super) struct Table<'t> {
 struct ModelTable<'t> {
     table_name: String,
     key_attributes: ModelKeys,
+    #[serde(default)]
+    global_secondary_indexes: Vec<ModelIndex>,
     #[serde(borrow, default)]
     table_data: Vec<&'t RawValue>,
     #[serde(borrow, default)]
     table_facets: Vec<Facet<'t>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ModelIndex {
+    index_name: String,
+    key_attributes: ModelKeys,
+    projection: ModelProjection,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ModelProjection {
+    projection_type: String,
+    #[serde(default)]
+    non_key_attributes: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -83,16 +104,35 @@ fn model(tables: &RawValue) -> Result<Vec<Table<'_>>, String> {
         Some(key_type) => Ok(KeyAttribute::new(&key.attribute_name, key_type)),
         None => Err(invalid(format!("{} is not a key type", key.attribute_type))),
     };
+    let schema = |ModelKeys { partition_key, sort_key }| {
+        let (partition, sort) = (key(partition_key)?, sort_key.map(key).transpose()?);
+        Ok::<_, String>(KeySchema { partition, sort })
+    };
     let tables: Vec<ModelTable<'_>> =
         serde_json::from_str(tables.get()).map_err(|error| invalid(without_position(error)))?;
     let mut found = Vec::new();
     for table in tables {
-        let ModelKeys { partition_key, sort_key } = table.key_attributes;
-        let (partition, sort) = (key(partition_key)?, sort_key.map(key).transpose()?);
+        let mut settings = TableSettings::default();
+        for index in table.global_secondary_indexes {
+            let ModelProjection { projection_type, non_key_attributes } = index.projection;
+            let kinds =
+                [Projected::All, Projected::KeysOnly, Projected::Include(non_key_attributes)];
+            let projected = kinds.into_iter().find(|it| it.name() == projection_type);
+            settings.features.indexes.push(Index {
+                name: index.index_name,
+                schema: schema(index.key_attributes)?.into(),
+                projected: projected.ok_or_else(|| {
+                    invalid(format!("{projection_type} is not a projection type"))
+                })?,
+                is_local: false,
+                declared_capacity: None,
+            });
+        }
         let mut items = table.table_data;
         items.extend(table.table_facets.into_iter().flat_map(|facet| facet.table_data));
-        let schema = Some(KeySchema { partition, sort });
-        found.push(Table { name: table.table_name, schema, items });
+        let definition =
+            Some(Definition::new(schema(table.key_attributes)?, Capacity::Unmetered, settings));
+        found.push(Table { name: table.table_name, definition, items });
     }
     Ok(found)
 }
@@ -104,7 +144,7 @@ fn batch<'t>(object: &Members<'t>) -> Option<Vec<Table<'t>>> {
         let requests: Vec<WriteRequest<'t>> = serde_json::from_str(requests.get()).ok()?;
         let items: Vec<_> =
             requests.into_iter().map(|WriteRequest::PutRequest { item }| item).collect();
-        (!items.is_empty()).then_some(Table { name, schema: None, items })
+        (!items.is_empty()).then_some(Table { name, definition: None, items })
     };
     tables.into_iter().map(table).collect()
 }

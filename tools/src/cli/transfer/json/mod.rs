@@ -18,6 +18,7 @@ use forebay_server::exit::Failure;
 use forebay_services::formats::text::Lines;
 use serde_json::value::RawValue;
 
+use super::definition::Definition;
 use super::input::Input;
 use super::{RECORD_BYTES_MAX, Sink};
 use crate::cli::data::json::{self, Form, Members, without_position};
@@ -44,13 +45,15 @@ pub(super) fn is_json(input: &Input) -> Result<bool, Failure> {
     }
 }
 
-/// The key of `table`, if the file is a Workbench model.
-pub(super) fn schema(input: &Input, table: &str) -> Result<Option<KeySchema>, Failure> {
+/// The key and the indexes of `table`, if the file is a Workbench model.
+pub(super) fn model(input: &Input, table: &str) -> Result<Option<Definition>, Failure> {
     let mut scanner = Scanner::open(input)?;
     let text = scanner.value()?.unwrap_or_default();
     let Ok(object) = json::members(&text) else { return Ok(None) };
     let found = documents::table(&object, table);
-    Ok(found.map_err(|message| input.invalid(scanner.line(), message))?.and_then(|it| it.schema))
+    Ok(found
+        .map_err(|message| input.invalid(scanner.line(), message))?
+        .and_then(|it| it.definition))
 }
 
 /// Passes every item to the sink, and returns notes for the user.

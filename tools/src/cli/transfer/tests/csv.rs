@@ -39,7 +39,6 @@ fn every_way_to_save_a_sheet_gives_the_same_items() {
         ("spaces after commas", "name, day, city\nJürgen, 1, \"Köln, Süd\"\nada, 2,\n".into()),
         ("another case", GUESTS.replace("name,day", "Name,DAY").into()),
         ("quotes", GUESTS.replace("ada,2,", "\"ada\",\"2\",\"\"").into()),
-        ("pandas", ",name,day,city\n0,Jürgen,1,\"Köln, Süd\"\n7,ada,2,\n".into()),
     ];
     for (form, file) in forms {
         assert_eq!(import_guests(file, "").map(|it| it.items), Ok(guests()), "{form}");
@@ -75,6 +74,11 @@ fn cells_have_the_type_that_the_header_or_the_option_gives() {
     assert_eq!(import(file, "--types paid:bool,tags:SS").unwrap().items, items(&[item]));
     for (file, options, item) in [
         ("id;n\na;1.234,5\n", "--types n:N --decimal-comma", r#"{"id":"a","n":1234.5}"#),
+        ("id;n:N\na;15.000\n", "--decimal-comma", r#"{"id":"a","n":15000}"#),
+        ("id;n:AUTO\na;1.234\n", "--decimal-comma", r#"{"id":"a","n":1234}"#),
+        ("id;n:N\na;15.000\n", "--decimal-point", r#"{"id":"a","n":15}"#),
+        ("id,n:N\na,15.000\n", "", r#"{"id":"a","n":15}"#),
+        ("id;n:N;m:N\na;0.125;1234.125\n", "", r#"{"id":"a","n":0.125,"m":1234.125}"#),
         ("id,n\na,007\n", "--types n:N --drop-leading-zeros", r#"{"id":"a","n":7}"#),
         ("id,n,m\na,x\n", "--allow-short-rows", r#"{"id":"a","n":"x"}"#),
         ("id_n\na_x\n", "--separator _", r#"{"id":"a","n":"x"}"#),
@@ -95,7 +99,10 @@ fn a_broken_or_ambiguous_row_is_rejected_with_its_line() {
         ("id,n\na,\"x\nb,\"y\"\n", "", "line 2: the quoted cell that begins on line 2 has text"),
         ("id,n,m\na,1,2\nb,2\nc,3,4\n", "", "line 3: the row has 2 cells, but the header has 3"),
         ("id,n\na,1,2\n", "", "line 2: cell 3 (2) has no name"),
-        (",id\nx,a\n", "", "line 2: cell 1 (x) has no name"),
+        (",id\n1007,a\n", "", "line 2: cell 1 (1007) has no name"),
+        ("id;n:N\na;80\nb;15.000\n", "", "line 3: n: 15.000 is ambiguous"),
+        ("id\tn\na\t-1.200\n", typed, "add --decimal-comma if it means -1200"),
+        ("id;n:AUTO\na;1.234\n", "", "line 2: n: 1.234 is ambiguous"),
         ("id,n\na,1\nid,n\nb,2\n", "", "line 3: this is another header"),
         ("id,n\na,1\nn,ID\n2,b\n", "", "line 3: this is another header"),
         ("\"id\",\"n\"\na,1\n\u{feff}\"id\",\"n\"\n", "", "line 3: this is another header"),

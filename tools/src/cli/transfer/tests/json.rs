@@ -1,5 +1,7 @@
 //! JSON as applications, the AWS CLI and NoSQL Workbench write it.
 
+use forebay_core::table::Projected;
+
 use super::super::RECORD_BYTES_MAX;
 use super::*;
 
@@ -58,11 +60,22 @@ fn every_json_layout_gives_the_same_items() {
 }
 
 #[test]
-fn a_workbench_model_has_the_key() {
+fn a_workbench_model_has_the_key_and_the_indexes() {
+    let indexes = r#""GlobalSecondaryIndexes":[{"IndexName":"by-town","KeyAttributes":{
+        "PartitionKey":{"AttributeName":"town","AttributeType":"S"},
+        "SortKey":{"AttributeName":"age","AttributeType":"N"}},
+        "Projection":{"ProjectionType":"INCLUDE","NonKeyAttributes":["name"]}}]"#;
     let mut file = tempfile::NamedTempFile::new().unwrap();
-    file.write_all(model(&[("Other", r#""TableData":[]"#)]).as_bytes()).unwrap();
+    file.write_all(model(&[("Other", indexes)]).as_bytes()).unwrap();
     let source = Source::open(file.path(), "shop", None, &ReadOptions::default()).unwrap();
-    assert_eq!(source.schema().unwrap(), Some(by_id()));
+    let definition = source.definition().unwrap().unwrap();
+    assert_eq!(definition.schema, by_id());
+    let index = definition.settings.features.index("by-town").unwrap();
+    let key = KeySchema::partition_only("town", KeyType::S).with_sort("age", KeyType::N);
+    assert_eq!(index.schema, key.into());
+    assert_eq!(index.projected, Projected::Include(vec!["name".to_owned()]));
+    let unknown = model(&[("Other", &indexes.replace("INCLUDE", "SOME"))]);
+    assert_rejected(import(unknown, ""), "SOME is not a projection type");
 }
 
 #[test]

@@ -34,9 +34,13 @@ fn text() -> impl Strategy<Value = String> {
 
 fn number() -> impl Strategy<Value = Number> {
     let any = (any::<bool>(), 0..10u128.pow(38), -120..80i32);
-    prop_oneof![any, (Just(false), 0..4u128, Just(0))].prop_map(|(negative, digits, exponent)| {
-        Number::from_parts(negative, digits, exponent).unwrap_or(Number::ZERO)
-    })
+    // 1.234 means 1234 in some countries.
+    let grouped = (Just(false), 1000..1300u128, Just(-3));
+    prop_oneof![any, (Just(false), 0..4u128, Just(0)), grouped].prop_map(
+        |(negative, digits, exponent)| {
+            Number::from_parts(negative, digits, exponent).unwrap_or(Number::ZERO)
+        },
+    )
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
@@ -138,7 +142,7 @@ proptest! {
         for (name, options) in [
             ("t.json", plain),
             ("t.jsonl.gz", plain),
-            ("t.csv", WriteOptions { types: true, ..plain }),
+            ("t.csv", plain),
             ("t.tsv", WriteOptions { spreadsheet: true, ..plain }),
         ] {
             let (file, lossy) = convert(&folder, name, options);
@@ -149,7 +153,7 @@ proptest! {
         }
 
         // Without types, exactly the attributes that `export` names are different.
-        let (file, lossy) = convert(&folder, "plain.csv", plain);
+        let (file, lossy) = convert(&folder, "plain.csv", WriteOptions { no_types: true, ..plain });
         let shown = String::from_utf8_lossy(&file);
         match import_as(&schema, &file, "") {
             Ok(imported) => {
@@ -189,7 +193,7 @@ fn texts_stay_text_in_a_spreadsheet() {
     let folder = export(dir.path(), &by_id(), Capacity::Unmetered, &[&items(&[item])]);
     let written = |options| String::from_utf8(convert(&folder, "t.csv", options).0).unwrap();
     assert_eq!(
-        written(WriteOptions::default()),
+        written(WriteOptions { no_types: true, ..WriteOptions::default() }),
         "id,' +a,b,c,long,n,zip\n' =1+1,' @SUM(A1),'  -2,'=x,1234567890123,-5,01234\n"
     );
     assert_eq!(
@@ -206,8 +210,9 @@ fn a_last_item_that_resembles_a_total_or_a_header_comes_back() {
         let items = items(&[&full[0], &full[1], &full[2], last]);
         let dir = tempfile::tempdir().unwrap();
         let folder = export(dir.path(), &by_id(), Capacity::Unmetered, &[&items]);
-        for types in [false, true] {
-            let (file, _) = convert(&folder, "t.csv", WriteOptions { types, ..Default::default() });
+        for no_types in [false, true] {
+            let (file, _) =
+                convert(&folder, "t.csv", WriteOptions { no_types, ..Default::default() });
             assert_eq!(import(file, "").unwrap().items, items);
         }
     }
