@@ -139,6 +139,8 @@ class Transfers(Case):
         self.assertTrue(self.imported("wide-again") == self.imported("wide"))
         min(self.bucket.glob("wide/**/*.gz")).unlink()
         self.assertIn("manifest counts 211", self.command("import", "wide-part", url).stderr)
+        # Unlike ImportTable, the command leaves no incomplete table.
+        eventually(lambda: "wide-part" not in self.client.list_tables()["TableNames"])
 
     def test_only_an_unfinished_job_is_cancelled(self):
         arn = self.client.create_table(**definition("stuck"))["TableDescription"]["TableArn"]

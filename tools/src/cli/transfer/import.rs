@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use encoding_rs::Encoding;
 use forebay_core::admission::Capacity;
+use forebay_core::ids::TableId;
 use forebay_core::message::ErrorCode;
 use forebay_core::plural::counted;
-use forebay_core::table::{KeyAttribute, KeySchema, TableDescription, TableSettings};
+use forebay_core::table::{KeyAttribute, KeySchema, TableSettings};
 use forebay_net::client::{Client, Table};
 use forebay_server::archive::block_on;
 use forebay_server::console;
@@ -147,7 +148,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     if let Err(failure) = store(&runtime, &table, &source, checked.items, &mut checkpoint) {
         let outcome = match created {
-            Some(created) if runtime.block_on(delete(&client, &created)) => {
+            Some(created) if runtime.block_on(delete(&client, &args.table, created.id)) => {
                 checkpoint.remove();
                 format!("the new table {} was deleted again", args.table)
             }
@@ -255,10 +256,10 @@ async fn create(client: &Client, args: &Args, schema: &KeySchema) -> Result<(), 
     Ok(())
 }
 
-/// Deletes the table that this process created, unless another one has taken its name. Returns whether it did.
-async fn delete(client: &Client, created: &TableDescription) -> bool {
-    client.describe_table(&created.name).await.is_ok_and(|table| table.id == created.id)
-        && client.delete_table(&created.name).await.is_ok()
+/// Deletes the table that this import created, unless another one has taken its name. Returns whether it did.
+pub(super) async fn delete(client: &Client, name: &str, created: TableId) -> bool {
+    client.describe_table(name).await.is_ok_and(|table| table.id == created)
+        && client.delete_table(name).await.is_ok()
 }
 
 /// Gives the table that this import created the capacity of the exported one.

@@ -22,6 +22,7 @@ use forebay_services::host::runtime;
 use serde_json::json;
 
 use super::definition::{Definition, Described};
+use super::import::delete;
 use super::settings;
 use crate::cli::backup::unexpected;
 use crate::cli::connection::Connection;
@@ -69,7 +70,7 @@ impl Calls<'_> {
         Ok(transfers)
     }
 
-    /// Begins the transfer, or finds the one that a killed command has begun, and waits for its success.
+    /// Begins the transfer, or finds the one that a killed command has begun, and waits for its end.
     async fn run(
         &self,
         direction: Direction,
@@ -114,11 +115,7 @@ impl Calls<'_> {
         console::note(&format!(
             "the nodes run {name} {id}, also if this command ends; `forebay jobs cancel {table} {name} {id}` ends it"
         ));
-        let ended = self.wait(direction, &id).await?;
-        match &ended.outcome.failure {
-            Some((_, why)) => Err(Failure::new(Exit::Other, format!("the {name} failed: {why}"))),
-            None => Ok(ended),
-        }
+        self.wait(direction, &id).await
     }
 
     /// Returns the transfer when it has ended.
@@ -164,6 +161,9 @@ pub(super) async fn export(
         .await?
         .run(Direction::Export, request, Vec::new())
         .await?;
+    if let Some((_, why)) = &export.outcome.failure {
+        return Err(Failure::new(Exit::Other, format!("the export failed: {why}")));
+    }
     let moment = time(export.outcome.unix_millis.unwrap_or_default() * 1000);
     console::note(&format!("{} of {table}, as of {moment}", counted(export.outcome.items, "item")));
     console::print(&format!("s3://{}/{}\n", export.request.bucket, export.folder()));
@@ -208,7 +208,20 @@ pub(super) async fn import(
     };
     let item = definition.settings.add_to(record.to_item()).to_bytes();
     let item = item.map_err(|error| Failure::new(Exit::Usage, format!("{TABLE}: {error}")))?;
-    let outcome = calls.run(Direction::Import, request, item).await?.outcome;
+    let Transfer { outcome, record, .. } = calls.run(Direction::Import, request, item).await?;
+    if let Some((_, why)) = outcome.failure {
+        // ImportTable keeps an incomplete table, as in DynamoDB. This command leaves none, whatever its source.
+        let mut message = format!("the import failed: {why}");
+        if let Some(created) = forebay_archive::Definition::from_bytes(&record) {
+            message += &match connection.connect().await {
+                Ok(client) if delete(&client, table, created.record.id).await => {
+                    format!("; the new table {table} was deleted again")
+                }
+                _ => format!("; if the new table {table} still exists, delete it"),
+            };
+        }
+        return Err(Failure::new(Exit::Other, message));
+    }
     if outcome.read_items > outcome.items {
         console::note(&format!(
             "{} replaced by another with their key",

@@ -207,7 +207,7 @@ async fn load(
         }) => {
             // Also this node's loads may still be in flight.
             lease.unshare();
-            let why = format!("{message}; table {} is incomplete, so delete it", import.table);
+            let why = format!("{message}; table {} is incomplete", import.table);
             (Outcome { failure: Some((format!("{fault:?}"), why)), ..Outcome::default() }, None)
         }
         loaded => loaded?,
