@@ -167,25 +167,36 @@ class Triggers(Case):
         release.set()
         eventually(lambda: metric(process, "delivered_records_total") == KEYS)
 
-    def test_an_outage_costs_three_records_and_one_command_delivers_them_again(self):
-        self.function.status = 500
-        for key in "abcde":
-            self.put(key, 0)
-        exact = self.start("--name", "exact", "--retries", "0")
-        eventually(lambda: len(self.failures()) == 5)
-        exact.terminate()
-        exact.wait(120)
-        process = self.start("--retries", "0", "--outage", "1h", "--batch-size", "1")
-        eventually(lambda: metric(process, "errors_total") > 5)
-        self.assertEqual((len(self.failures()), metric(process, "handler_outage")), (3, 1))
+    def test_by_default_a_failing_record_is_retried_and_no_later_change_overtakes_it(self):
+        handle, self.function.handle_record = self.function.handle_record, lambda record: 1 / 0
+        for version in range(2):
+            self.put("a", version)
+        process = self.start()
+        eventually(lambda: metric(process, "stuck_lanes") == 1)
+        self.assertRegex(self.dev.log(), r"lane 0 of shardId\S+ is stuck at record \d+")
         for name in re.findall(r"forebay_trigger_(\w+)", forebay("generate", "alerts").stdout):
             metric(process, name)
-        redeliver = lambda: forebay(*self.command, self.function.url, "--redeliver")
-        self.assertEqual((redeliver().returncode, len(self.failures())), (1, 3))
-        self.function.status = 200
+        self.function.handle_record = handle
         eventually(lambda: metric(process, "delivered_records_total") == 2)
-        self.assertEqual((redeliver().stdout, metric(process, "handler_outage")), ("redelivered=3 kept=0 gaps=0\n", 0))
-        self.assertEqual((list(self.function.seen), self.failures()), (list("deabc"), []))
+        self.assertEqual((self.function.seen, self.failures(), metric(process, "stuck_lanes")), ({"a": [0, 1]}, [], 0))
+        self.assertIn("is no longer stuck", self.dev.log())
+        self.assertRegex(forebay("trigger", "--help").stdout, r"until the record expires\s+\[default: -1\]")
+
+    def test_a_record_goes_to_the_failure_table_when_it_expires_and_one_command_delivers_it_again(self):
+        forebay("tail", self.table.name, "--set-retention", "10s", "--node", self.dev.node).check_returncode()
+        self.function.status = 500
+        process = self.start()
+        eventually(lambda: metric(process, "held_shards"))
+        self.put("a", 0)
+        eventually(self.failures)
+        self.assertTrue(self.is_stream_empty())
+        redeliver = lambda: forebay(*self.command, self.function.url, "--redeliver")
+        self.assertEqual((redeliver().returncode, len(self.failures())), (1, 1))
+        self.function.status = 200
+        self.assertEqual(redeliver().stdout, "redelivered=1 kept=0 gaps=0\n")
+        self.put("a", 1)
+        eventually(lambda: self.function.seen == {"a": [0, 1]})
+        self.assertEqual(self.failures(), [])
 
     def test_lambdas_emulator_gets_no_second_invocation_after_a_timeout_a_lost_lease_or_a_recreated_table(self):
         directory, address = Path(self.enterContext(tempfile.TemporaryDirectory())), free_address()

@@ -216,7 +216,7 @@ const CASES: &[(&str, &str, &str)] = &[
     ("ForebayServiceRestarted", "forebay_shard_services_restarted{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexerFailing", "forebay_indexer_problems{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexLag", "forebay_indexer_lag_milliseconds{instance=\"a\"}", "5x30 60000x30"),
-    ("ForebayTriggerOutage", "forebay_trigger_handler_outage{instance=\"a\"}", "0x30 1x30"),
+    ("ForebayTriggerStuck", "forebay_trigger_stuck_lanes{instance=\"a\"}", "0x30 1x30"),
     ("ForebayTriggerLag", "forebay_trigger_lag_seconds{instance=\"a\"}", "1x30 600x30"),
     (
         "ForebayClockWrong",

@@ -151,16 +151,25 @@ impl Stream<'_> {
 
     /// Whether the shard still has all records from this sequence number on.
     pub(crate) async fn reaches_back(self, shard: &str, number: &str) -> Sent<bool> {
-        match self
-            .iterator(
-                shard,
-                json!({ "ShardIteratorType": "AT_SEQUENCE_NUMBER", "SequenceNumber": number }),
-            )
-            .await
-        {
+        match self.iterator_at(shard, number).await {
             Err(error) if !error.is_gap() => Err(error),
             found => Ok(found.is_ok()),
         }
+    }
+
+    /// Whether the server reports that the record with this sequence number has expired. A missing shard does not show
+    /// that, because a server may fail to find one by chance.
+    pub(crate) async fn has_trimmed(self, shard: &str, number: &str) -> Sent<bool> {
+        match self.iterator_at(shard, number).await {
+            Err(error) if !error.is_gap() => Err(error),
+            found => Ok(found.is_err_and(|error| error.kind == "TrimmedDataAccess")),
+        }
+    }
+
+    async fn iterator_at(self, shard: &str, number: &str) -> Sent<String> {
+        let request =
+            json!({ "ShardIteratorType": "AT_SEQUENCE_NUMBER", "SequenceNumber": number });
+        self.iterator(shard, request).await
     }
 
     async fn iterator(self, shard: &str, mut request: Value) -> Sent<String> {

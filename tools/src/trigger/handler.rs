@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::queue::{EVENT_BYTES_MAX, Pending};
 use super::response::{Fault, fault_in};
-use super::{Args, OUTAGE_SECONDS, Result, headers, usage};
+use super::{Args, Result, headers, usage};
 use crate::api::endpoint::{cause, client};
 
 /// Of Lambda's runtime interface emulator, which crashes on a second invocation at once.
@@ -87,7 +87,7 @@ impl Handler {
             headers: args.header.iter().cloned().collect(),
             header_file: args.header_file.clone(),
             timeout: Duration::from_secs(timeout_seconds.into()),
-            outage_max: Duration::from_secs(args.outage.unwrap_or(OUTAGE_SECONDS).into()),
+            outage_max: Duration::from_secs(args.outage.into()),
             permits: Semaphore::new(concurrency.into()),
         })
     }

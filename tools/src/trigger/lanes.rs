@@ -11,7 +11,6 @@
 use std::time::{Duration, Instant};
 
 use super::handler::Doubt;
-use super::outage::Outage;
 use super::queue::{EVENT_BYTES_MAX, Pending, Queue};
 
 /// How far a shard reads beyond its checkpoint, for each lane. A restart repeats about that much at most.
@@ -25,30 +24,8 @@ pub(super) struct InvocationLane {
     pub(super) sent: usize,
     /// When the pause after a failure ends.
     pub(super) retry_at: Instant,
-    /// The ordinal of the last record that an outage has kept from being given up.
-    spared: Option<u64>,
     /// When the batch window of the queued records ends.
     due_at: Instant,
-}
-
-impl InvocationLane {
-    /// Decides whether the first record, which has no attempts left, is given up. See [`Outage::gives_up`].
-    pub(super) fn gives_up(
-        &mut self,
-        outage: &mut Outage,
-        shard: &str,
-        interval: Duration,
-        now: Instant,
-    ) -> bool {
-        let Pending { ordinal, item, .. } = self.queue.records[0];
-        if self.spared.take() == Some(ordinal) && !outage.has_begun() {
-            // This attempt may have begun before the outage ended, so the record gets one more.
-            self.queue.end_pause();
-            return false;
-        }
-        self.spared = (!outage.gives_up(shard, item, interval, now)).then_some(ordinal);
-        self.spared.is_none()
-    }
 }
 
 pub(super) struct Lanes {
@@ -72,7 +49,6 @@ impl Lanes {
             doubt: Doubt::default(),
             sent: 0,
             retry_at: now,
-            spared: None,
             due_at: now,
         };
         let ahead_max = (count * AHEAD_RECORDS_MIN.max(AHEAD_BATCHES * batch_size)) as u64;
@@ -227,17 +203,5 @@ mod tests {
             (number(lanes.checkpoint()), number(&lanes.read), lanes.all[0].sent),
             (2, 202, 1)
         );
-    }
-
-    #[test]
-    fn a_record_that_an_outage_has_spared_gets_one_more_attempt_after_it() {
-        let (now, hour, mut outage) =
-            (Instant::now(), Duration::from_secs(3_600), Outage::default());
-        let mut lanes = Lanes::new(4, 1, Duration::ZERO, now);
-        advance(&mut lanes, 4, |it| it, now);
-        let decisions = lanes.all.iter_mut().map(|it| it.gives_up(&mut outage, "a", hour, now));
-        assert_eq!(Vec::from_iter(decisions), [true, true, true, false]);
-        let later = [(); 2].map(|()| lanes.all[3].gives_up(&mut Outage::default(), "a", hour, now));
-        assert_eq!(later, [false, true]);
     }
 }

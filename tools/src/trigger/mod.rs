@@ -11,8 +11,7 @@
 //! |---|---|
 //! | `leases`, `session` | which shards a process takes and gives up; acting on that |
 //! | `lanes`, `queue` | which of a shard's records go in parallel; a lane's next batch, and what follows a failure |
-//! | `outage` | whether the handler fails on everything |
-//! | `shard` | reads and delivers a shard, as those three decide |
+//! | `shard` | reads and delivers a shard, as those two decide |
 //! | `succession` | moves on to the table's next stream |
 //! | `redeliver` | delivers the failure table again |
 //! | `store` | the state table and the failure table |
@@ -26,7 +25,6 @@ mod handler;
 mod headers;
 mod lanes;
 mod leases;
-mod outage;
 mod queue;
 mod redeliver;
 mod report;
@@ -40,7 +38,6 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use forebay_net::operator::{ControlConfig, ControlServer};
 use forebay_server::archive::block_on;
@@ -66,9 +63,6 @@ const EXAMPLES: &str = r#"Examples:
 
 Run the same command on several machines, and they share the stream's shards. Credentials come from --profile, or
 from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."#;
-
-const RETRIES: i32 = 10;
-const OUTAGE_SECONDS: u32 = 3_600;
 
 /// Post a table's changes to an HTTP handler, as Lambda's DynamoDB events
 #[derive(Debug, clap::Args)]
@@ -111,17 +105,17 @@ pub(crate) struct Args {
     /// Deliver only records that match one of these patterns of Lambda; may be repeated
     #[arg(long, value_name = "JSON", value_parser = Pattern::parse)]
     filter: Vec<Pattern>,
-    /// How often a record is retried before it goes to the failure table; -1 is without end [default: 10]
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    /// How often a record is retried before it goes to the failure table, and its item's later changes overtake it; -1
+    /// retries until the record expires
+    #[arg(long, value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..=10_000))]
-    retries: Option<i32>,
+    retries: i32,
     /// How long the handler may take; Lambda's emulator gets at least 16min
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = seconds)]
     timeout: u32,
-    /// While the handler does not respond, or fails on all items, a shard gives up one record in this time. With
-    /// --retries, the second case needs an explicit --outage [default: 1h]
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
-    outage: Option<u32>,
+    /// How long the handler may give no response at all before that counts as a failure of the batch
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
+    outage: u32,
     /// The most invocations at once in this process; always 1 for Lambda's emulator [default: 64]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     concurrency: Option<u16>,
@@ -144,19 +138,6 @@ pub(crate) struct Args {
     /// The address for health, metrics and status
     #[arg(long, value_name = "ADDR", default_value = "off")]
     http: HttpAt,
-}
-
-impl Args {
-    /// None: without end.
-    fn retries_max(&self) -> Option<u32> {
-        self.retries.unwrap_or(RETRIES).try_into().ok()
-    }
-
-    /// The least time between two records that a shard gives up during an outage. An explicit `--retries` alone is exact.
-    fn outage_interval(&self) -> Duration {
-        let usual = if self.retries.is_some() { 0 } else { OUTAGE_SECONDS };
-        Duration::from_secs(self.outage.unwrap_or(usual).into())
-    }
 }
 
 fn seconds(text: &str) -> std::result::Result<u32, String> {

@@ -12,6 +12,11 @@ use super::response::Fault;
 pub(super) const EVENT_BYTES_MAX: usize = 6_000_000;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A lane counts as stuck after so many failures in a row at one record.
+const STUCK_FAILURES: u32 = 5;
+/// A failing record counts as expired at this age, ten minutes before the longest retention ends. The records behind it
+/// are hardly younger, and must still be in the stream when the lane moves on.
+const AGE_SECONDS_MAX: u64 = 24 * 3600 - 600;
 
 /// A record that has passed the filters.
 #[derive(Clone, Default)]
@@ -42,6 +47,11 @@ impl Pending {
             item: hashes.fold(0, u64::wrapping_add),
             ..Pending::default()
         })
+    }
+
+    /// Whether the record is at the end of the longest retention that a stream can have.
+    pub(super) fn is_about_to_expire(&self, unix_seconds: u64) -> bool {
+        unix_seconds >= self.created_unix_seconds.saturating_add(AGE_SECONDS_MAX)
     }
 }
 
@@ -108,9 +118,9 @@ impl Queue {
         self.records.drain(..count).collect()
     }
 
-    /// Makes the next invocation due at once.
-    pub(super) fn end_pause(&mut self) {
-        self.stalls = 0;
+    /// Whether the first record keeps failing, and so holds up the later ones.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.stalls >= STUCK_FAILURES
     }
 
     /// Before the next invocation.
@@ -155,6 +165,26 @@ mod tests {
                     .eq((0..25).filter(|it| *it != poison))
             );
         }
+    }
+
+    #[test]
+    fn a_lane_is_stuck_from_its_fifth_failure_until_a_record_is_delivered() {
+        for fault in [Fault::Unavailable, Fault::NoResponse, Fault::Batch, Fault::Record(0)] {
+            let mut queue = queue(2, 1);
+            for failures in 1..100 {
+                queue.settle(1, Some(fault));
+                assert_eq!(queue.is_stuck(), failures >= 5);
+            }
+            queue.settle(1, None);
+            assert!(!queue.is_stuck());
+        }
+    }
+
+    #[test]
+    fn a_record_is_about_to_expire_only_in_the_last_ten_minutes_of_its_day() {
+        let record = Pending { created_unix_seconds: 1_000, ..Pending::default() };
+        let expires = [0, 86_799, 86_800].map(|now| record.is_about_to_expire(now));
+        assert_eq!(expires, [false, false, true]);
     }
 
     #[test]

@@ -9,23 +9,27 @@ use forebay_net::operator::{Family, Labelled, RoleSource};
 use forebay_server::console;
 use serde_json::{Value, json};
 
-use super::outage::Outage;
-
 /// A handler that is down fails for every shard.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
-/// An outage is shown for so long after the last failure. On a quiet table, no delivery may come to end it.
-const OUTAGE_SHOWN: Duration = Duration::from_secs(20 * 60);
+
+/// How far the delivery of one shard is behind.
+#[derive(Debug)]
+pub(super) struct Reached {
+    /// The lag at the instant `at`. It grows from then on, because the shard's task may be waiting.
+    pub(super) lag_seconds: u64,
+    pub(super) at: Instant,
+    pub(super) stuck_lanes: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Stats {
     pub(super) leased_until: Option<Instant>,
-    /// For each held shard, its lag in seconds at an instant. It grows while the shard's task is stuck.
-    pub(super) reached: BTreeMap<String, (u64, Instant)>,
+    /// For each held shard.
+    pub(super) reached: BTreeMap<String, Reached>,
     pub(super) unclaimed: u64,
     pub(super) filtered: u64,
     pub(super) failed: u64,
     pub(super) gaps: u64,
-    pub(super) outage: Outage,
     delivered: u64,
     invocations: u64,
     errors: u64,
@@ -54,10 +58,7 @@ impl Report {
         stats.invocations += 1;
         stats.delivered += delivered as u64;
         stats.errors += u64::from(problem.is_some());
-        if delivered > 0 && std::mem::take(&mut stats.outage).has_begun() {
-            drop(stats);
-            console::note("the handler's outage is over");
-        } else if let Some(problem) =
+        if let Some(problem) =
             problem.filter(|_| stats.noted_at.is_none_or(|at| at.elapsed() >= NOTE_INTERVAL))
         {
             stats.noted_at = Some(Instant::now());
@@ -97,10 +98,7 @@ impl RoleSource for Report {
 
     fn metrics(&self) -> Vec<Family> {
         let stats = self.stats();
-        let lag =
-            stats.reached.values().map(|(seconds, at)| seconds + at.elapsed().as_secs()).max();
-        let has_outage = stats.outage.has_begun()
-            && stats.noted_at.is_some_and(|at| at.elapsed() < OUTAGE_SHOWN);
+        let lag = stats.reached.values().map(|it| it.lag_seconds + it.at.elapsed().as_secs()).max();
         let families = [
             (
                 "lag_seconds",
@@ -121,10 +119,10 @@ impl RoleSource for Report {
                 stats.unclaimed,
             ),
             (
-                "handler_outage",
-                "1 while the handler fails on the records of all items",
+                "stuck_lanes",
+                "Lanes whose oldest record keeps failing, and holds up the later ones",
                 false,
-                has_outage.into(),
+                stats.reached.values().map(|it| it.stuck_lanes).sum(),
             ),
             ("invocations", "Events that were posted", true, stats.invocations),
             ("errors", "Invocations that failed entirely or in part", true, stats.errors),

@@ -17,6 +17,7 @@ use super::handler::{Doubt, Invoked};
 use super::lanes::Lanes;
 use super::leases::ShardRow;
 use super::queue::{Pending, Queue};
+use super::report::Reached;
 use super::response::Fault;
 use super::session::Session;
 use super::{Args, Result, Trigger};
@@ -318,38 +319,47 @@ impl Delivery<'_> {
             return Ok(());
         };
         let (fault, problem) = invoked.err().unzip();
+        let was_stuck = lane.queue.is_stuck();
         let mut settled = lane.queue.settle(sent, fault);
         lane.doubt.note_delivered(settled.len());
         report.invoked(settled.len(), problem.as_deref());
-        if matches!(fault, Some(Fault::Batch | Fault::Record(_))) && self.should_give_up(index) {
-            self.give_up(&self.lanes.all[index].queue, &problem.unwrap_or_default()).await?;
+        let problem = problem.unwrap_or_default();
+        // A failed batch is first halved, until the record to blame is alone.
+        let has_failed = fault.is_some_and(|it| it != Fault::Batch || sent == 1);
+        if has_failed && self.should_give_up(&self.lanes.all[index].queue).await? {
+            self.give_up(&self.lanes.all[index].queue, &problem).await?;
             let lane = &mut self.lanes.all[index];
             (settled, lane.doubt) = (lane.queue.remove(1), Doubt::default());
         }
-        let lane = &mut self.lanes.all[index];
+        let (lane, id) = (&mut self.lanes.all[index], self.id);
         lane.retry_at = Instant::now() + lane.queue.pause();
-        if let Some(last) = settled.last() {
-            self.fetch_at = Instant::now();
-            self.note_lag(Some(last.created_unix_seconds));
+        match (was_stuck, lane.queue.is_stuck()) {
+            (false, true) => console::note(&format!(
+                "lane {index} of {id} is stuck at record {}, and its later records wait; repair the handler: {problem}",
+                lane.queue.records[0].sequence_number
+            )),
+            (true, false) => console::note(&format!("lane {index} of {id} is no longer stuck")),
+            _ => {}
         }
+        if !settled.is_empty() {
+            self.fetch_at = Instant::now();
+        }
+        self.note_lag(settled.last().map(|it| it.created_unix_seconds));
         Ok(())
     }
 
-    /// Whether the lane's first record has no attempts left, and no outage spares it.
-    fn should_give_up(&mut self, index: usize) -> bool {
-        let (Trigger { args, report, .. }, lane) = (self.trigger, &mut self.lanes.all[index]);
-        if args.retries_max().is_none_or(|retries| lane.queue.attempts <= retries) {
-            return false;
+    /// Whether the queue's first record, which has just failed, has expired or has used up `--retries`.
+    async fn should_give_up(&self, queue: &Queue) -> Result<bool> {
+        let (Trigger { args, arn, store, .. }, record) = (self.trigger, &queue.records[0]);
+        let now = store.endpoint.unix_seconds();
+        if u32::try_from(args.retries).is_ok_and(|retries| queue.attempts > retries)
+            || record.is_about_to_expire(now)
+        {
+            return Ok(true);
         }
-        let mut stats = report.stats();
-        let had_begun = stats.outage.has_begun();
-        let gives_up =
-            lane.gives_up(&mut stats.outage, self.id, args.outage_interval(), Instant::now());
-        if stats.outage.has_begun() && !had_begun {
-            drop(stats);
-            console::note("the handler has an outage: it has failed on three items in a row");
-        }
-        gives_up
+        // No API reports a shorter retention, so ask whether the stream still has the record.
+        Ok(now >= record.created_unix_seconds + retained_seconds(arn)
+            && self.trigger.stream().has_trimmed(self.id, &record.sequence_number).await?)
     }
 
     /// Writes the queue's first record to the failure table.
@@ -376,8 +386,10 @@ impl Delivery<'_> {
     /// The lag is the age of the oldest queued record, or else of the last one that was `seen`.
     fn note_lag(&self, seen: Option<u64>) {
         let oldest = self.lanes.oldest().map(|it| it.created_unix_seconds).or(seen);
-        let seconds =
+        let lag_seconds =
             oldest.map_or(0, |it| self.trigger.store.endpoint.unix_seconds().saturating_sub(it));
-        self.trigger.report.stats().reached.insert(self.id.to_owned(), (seconds, Instant::now()));
+        let stuck_lanes = self.lanes.all.iter().filter(|it| it.queue.is_stuck()).count() as u64;
+        let reached = Reached { lag_seconds, at: Instant::now(), stuck_lanes };
+        self.trigger.report.stats().reached.insert(self.id.to_owned(), reached);
     }
 }

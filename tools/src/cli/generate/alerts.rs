@@ -377,10 +377,10 @@ const ALERTS: &[Alert] = &[
         "has a table whose indexes or stream lag, which will throttle its writes. Check the indexes' capacity.",
     ),
     urgent(
-        "ForebayTriggerOutage",
+        "ForebayTriggerStuck",
         "1m",
-        "forebay_trigger_handler_outage > 0",
-        "is a trigger whose handler fails on all items. Repair the handler, then run `forebay trigger --redeliver`.",
+        "forebay_trigger_stuck_lanes > 0",
+        "is a trigger whose handler keeps failing on a record, so later records wait. Its log has the record and the error.",
     ),
     soon(
         "ForebayTriggerLag",
