@@ -4,8 +4,9 @@ import functools
 import json
 import shutil
 import time
+from pathlib import Path
 
-from support import Case, Dev, definition, dev_directory, forebay
+from support import DEV_FOREBAY, Case, Dev, definition, dev_directory, forebay
 from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 from test_indexes import attributes, index
 
@@ -25,7 +26,7 @@ def wait_for(find):
 class WithArchive(Case):
     @classmethod
     def setUpClass(cls):
-        archive = dev_directory()
+        archive = cls.archive = dev_directory()
         cls.addClassCleanup(shutil.rmtree, archive, ignore_errors=True)
         cls.dev = Dev("--archive", archive)
         cls.addClassCleanup(cls.dev.remove)
@@ -68,6 +69,34 @@ class WithArchive(Case):
         table = self.client.restore_table_from_backup(BackupArn=arn, TargetTableName="redated", **overrides)["TableDescription"]
         self.assertEqual((table["OnDemandThroughput"], table["SSEDescription"]["Status"]), (maximum, "ENABLED"))
         wait_for(lambda: is_indexed(self.client, "redated"))
+
+    def back_up(self, table):
+        arn = self.client.create_backup(TableName=table, BackupName=table)["BackupDetails"]["BackupArn"]
+        wait_for(lambda: "AVAILABLE" in str(self.client.describe_backup(BackupArn=arn)))
+        return arn
+
+    def test_a_restored_table_is_archived_although_its_source_is_excluded(self):
+        self.client.create_table(**definition("excluded"))
+        self.put("excluded", "a")
+        self.set_recovery("excluded", PointInTimeRecoveryEnabled=False)
+        arn = self.back_up("excluded")
+        self.addCleanup(self.client.delete_backup, BackupArn=arn)
+        self.client.restore_table_from_backup(BackupArn=arn, TargetTableName="included")
+        self.assertEqual(self.restored_keys("included"), ["a"])
+        self.assertEqual(self.recovery("included")["PointInTimeRecoveryStatus"], "ENABLED")
+
+    def test_a_backup_in_use_is_not_deleted_and_a_restore_whose_backup_is_gone_leaves_no_table(self):
+        self.client.create_table(**definition("needed"))
+        self.put("needed", "a")
+        arn = self.back_up("needed")
+        # Without its chunk, the restore stays unfinished.
+        [chunk] = [it for it in Path(self.archive).glob(f"*/backup-chunks/{arn.split('/')[-1]}/**/*") if it.is_file()]
+        chunk.unlink()
+        self.client.restore_table_from_backup(BackupArn=arn, TargetTableName="orphan")
+        self.fails("BackupInUseException", "restored to table orphan", self.client.delete_backup, BackupArn=arn)
+        # This command does not ask the cluster.
+        forebay("backup", "delete", "needed", "needed", "--archive", self.archive, "--yes", program=DEV_FOREBAY).check_returncode()
+        self.client.get_waiter("table_not_exists").wait(TableName="orphan", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
 
     def test_the_status_of_the_archive_leaves_out_internal_tables(self):
         self.client.create_table(**definition("indexed", **WITH_INDEX))

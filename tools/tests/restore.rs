@@ -239,6 +239,7 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     );
     refused_with(run("scan orders"), 1, &["closed until its restore is complete"]);
     refused_with(run("restore orders --to orders --time now"), 2, &["an unfinished restore"]);
+    refused_with(run("backup delete orders monday --yes"), 1, &["being restored to table orders"]);
     fs::rename(&aside, &chunk).unwrap();
     let said = stderr(&well(run("restore orders --to orders")));
     assert!(said.contains("resuming") && said.contains("Z after "), "{said}");

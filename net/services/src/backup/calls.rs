@@ -70,6 +70,9 @@ impl Catalog {
                 let backup = self.find_backup(&table, &backup, true).await?;
                 check_table(&backup.table)?;
                 self.check_deletable(&backup).await?;
+                if let Some((cluster, _)) = &self.own {
+                    cluster.check_unread(&backup.id).await?;
+                }
                 self.delete(&backup).await?;
                 vec![backup]
             }

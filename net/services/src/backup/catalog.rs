@@ -51,6 +51,13 @@ impl Source {
         if is_same { Ok(Some(backup)) } else { Err(Error::IncompleteBackup(backup.id)) }
     }
 
+    /// Whether the source is a backup that has been deleted. The archive must still have the backup's cluster, so that
+    /// an unmounted directory does not pass for a deletion.
+    pub(super) async fn is_deleted_backup(&self, archive: &Archive) -> bool {
+        matches!(self.find_backup(archive).await, Err(Error::UnknownBackup(_)))
+            && archive.clusters().await.is_ok_and(|it| it.contains(&self.key.cluster))
+    }
+
     /// Returns the list of archive objects from which the source's items are rebuilt.
     pub async fn recipe(&self, archive: &Archive) -> std::result::Result<Recipe, Error> {
         match self.find_backup(archive).await? {

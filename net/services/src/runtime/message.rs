@@ -8,8 +8,8 @@ use forebay_core::message::transact::{TransactReply, TransactRequest};
 use forebay_core::message::{
     AdminRequest, ArchivedAdminReply, ArchivedBatchWriteReply, ArchivedErrorReply,
     ArchivedNotLeaderReply, ArchivedPageReply, ArchivedSettingsReply, ArchivedTableReply,
-    ChangeReply, ChangeRequest, DescribeSettingsRequest, ErrorCause, ErrorCode, FeedReply,
-    FeedRequest, Kind, RestoreRequest,
+    ChangeReply, ChangeRequest, DeleteTableRequest, DescribeSettingsRequest, ErrorCause, ErrorCode,
+    FeedReply, FeedRequest, Kind, RestoreRequest,
 };
 use rkyv::rancor::Failure;
 use rkyv::{access, from_bytes};
@@ -27,6 +27,8 @@ pub enum Request<'a> {
     Transact(&'a TransactRequest),
     /// For the record and settings of the table that has this name.
     Settings(&'a str),
+    /// Deletes the table that has this name.
+    DeleteTable(&'a str),
     /// An admin command, in JSON.
     Admin(&'a [u8]),
     /// To a closed table.
@@ -42,6 +44,7 @@ impl Request<'_> {
             Request::Feed(_) => Kind::Feed,
             Request::Transact(_) => Kind::Transact,
             Request::Settings(_) => Kind::DescribeSettings,
+            Request::DeleteTable(_) => Kind::DeleteTable,
             Request::Admin(_) => Kind::Admin,
             Request::Restore(_) => Kind::Restore,
         }
@@ -55,6 +58,9 @@ impl Request<'_> {
             Request::Transact(request) => frame::append(out, correlation, request),
             Request::Settings(name) => {
                 frame::append(out, correlation, &DescribeSettingsRequest { name })
+            }
+            Request::DeleteTable(name) => {
+                frame::append(out, correlation, &DeleteTableRequest { name })
             }
             Request::Admin(command) => frame::append(out, correlation, &AdminRequest { command }),
             Request::Restore(request) => frame::append(out, correlation, request),

@@ -157,7 +157,8 @@ impl Client {
         observe: &dyn Fn(&CallError),
     ) -> Result<(SocketAddr, Reply), CallError> {
         let now = || Nanos(nanos(self.runtime.elapsed()));
-        let names_partition = !matches!(request, Request::Settings(_) | Request::Admin(_));
+        let names_partition =
+            !matches!(request, Request::Settings(_) | Request::DeleteTable(_) | Request::Admin(_));
         // A service's writes may be repeated, like reads.
         let kind = routing::Request { writes: false, needs_leader: true, names_partition };
         let policy =

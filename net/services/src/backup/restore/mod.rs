@@ -56,8 +56,9 @@ pub enum Step {
 }
 
 /// Creates the table `name`, closed to clients, with the definition of the table that is being restored. The TTL
-/// setting is left out, because TTL could delete the restored items. `is_for_nodes` says whether the cluster's nodes
-/// run the restore's job, rather than the `forebay restore` command.
+/// setting is left out, because TTL could delete the restored items. The table is archived like any new one, even if
+/// its source is excluded from the archive. `is_for_nodes` says whether the cluster's nodes run the restore's job,
+/// rather than the `forebay restore` command.
 pub async fn create_closed(
     cluster: &SystemClient,
     found: Found,
@@ -67,6 +68,7 @@ pub async fn create_closed(
     let Found { source, table, estimated_bytes: bytes } = found;
     let Definition { record, mut settings } = table.definition;
     settings.features.ttl_attribute = None;
+    settings.archive_disabled = false;
     settings.history.deleted_unix_millis = None;
     settings.extended.iter_mut().for_each(|it| it.recovery_days = None);
     let by_ranges = is_for_nodes && cluster.restores_by_ranges(bytes).await?;

@@ -127,10 +127,18 @@ pub async fn run_restores(
         let (is_stepping, has_failed) = (Cell::new(false), Cell::new(false));
         let step = async || {
             is_stepping.set(true);
-            match stored(table).and_then(|it| Some((it.source.name, it.failure?))) {
+            match stored(table).and_then(|it| Some((it.source, it.failure?))) {
+                // Nothing can complete this restore, so its table would stay closed for ever.
+                Some((source, _)) if Box::pin(source.is_deleted_backup(archive)).await => {
+                    tracing::error!(
+                        "the backup of {source} was deleted during its restore, so the unfinished table {name} is deleted too"
+                    );
+                    Box::pin(cluster.delete_closed(&name, table)).await
+                }
                 Some((source, failure)) => {
                     let words = format!(
-                        "failed; resume with `forebay restore {source} --to {name}`: {failure}"
+                        "failed; resume with `forebay restore {} --to {name}`: {failure}",
+                        source.name
                     );
                     Err(BackupError::new(BackupFault::Corrupt, words))
                 }

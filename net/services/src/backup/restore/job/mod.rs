@@ -24,6 +24,7 @@ use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, RestoreCommand, StoredJo
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{Result, Source, SystemClient};
+use crate::runtime::Request;
 
 const LEASE_MILLIS: u64 = 6_000;
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -182,6 +183,31 @@ impl SystemClient {
             self.runtime().sleep(NAME_POLL_INTERVAL).await;
         }
         Ok(Occupant::Other)
+    }
+
+    /// Fails if an unfinished restore reads the backup with this id. A failed restore counts too, because an operator
+    /// can resume it.
+    pub(in crate::backup) async fn check_unread(&self, backup: &str) -> Result<()> {
+        let reads = |it: &&StoredJob| {
+            Job::of(it).is_some_and(|it| it.source.backup.as_deref() == Some(backup))
+        };
+        let jobs = self.ask(RestoreCommand::List).await?.jobs;
+        let Some(StoredJob { name, .. }) = jobs.iter().find(reads) else { return Ok(()) };
+        let message = format!(
+            "backup {backup} is being restored to table {name}; wait until that table is active, or delete it"
+        );
+        Err(BackupError::new(BackupFault::BackupInUse, message))
+    }
+
+    /// Deletes the table with this name and id, unless its restore has ended.
+    pub(super) async fn delete_closed(&self, name: &str, table: u64) -> Result<()> {
+        let jobs = self.ask(RestoreCommand::Read { name: name.to_owned() }).await?.jobs;
+        if jobs.iter().any(|it| it.table == table && it.job.is_some()) {
+            // The request has only the name, so the caller repeats the check above before it tries again.
+            let deleted = self.0.call_system(Request::DeleteTable(name)).await;
+            deleted.map_err(|it| BackupError::new(BackupFault::Unavailable, it.message))?;
+        }
+        Ok(())
     }
 }
 
