@@ -197,7 +197,7 @@ class Copies(Case):
 
         expired = []
         self.other.call = only_the_oldest_record
-        self.assertIn("verified: no item differed", copy.run("--finish"))
+        self.assertIn("verified: no item differed", copy.run("--finish", "--trust-stream"))
         self.assertEqual(list(contents(self.client, "rewound").values()), [item(0, 2)])
 
     def test_swapped_ends_do_not_empty_a_protected_table(self):

@@ -14,7 +14,7 @@ from copying import Copy
 from habits import DAY, NAME, Table
 from support import eventually
 
-SAFE = "safe to switch"
+SAFE, UNCOMPARED = "safe to switch", "finished without a comparison"
 IS_SOAK = bool(os.environ.get("FOREBAY_SOAK"))
 
 
@@ -34,7 +34,7 @@ class Switch(unittest.TestCase):
     def finish(self, *options):
         self.kill()
         text = self.copy.run("--finish", *options)
-        self.assertIn(SAFE, text)
+        self.assertIn(UNCOMPARED if "--trust-stream" in options else SAFE, text)
         self.assertEqual(self.target.items, self.source.items)
         return text
 
@@ -88,18 +88,18 @@ class Switch(unittest.TestCase):
             if copy.process.poll() is not None:
                 copy.start(*dice.choice([[], ["--verify"], ["--verify", "--repair"]]))
         # An operator who follows the advice of each failure gets to the switch.
-        for options in [[], ["--verify", "--repair"]]:
+        for options in [["--trust-stream"] * (seed % 2), ["--verify", "--repair"]]:
             self.kill()
             copy.start("--finish", *options)
             code, text = copy.process.wait(300), copy.log.read_text()
-            self.assertIn((code, SAFE in text), [(0, True)] + [(17, False)] * is_harmed, text)
+            self.assertIn((code, SAFE in text or UNCOMPARED in text), [(0, True)] + [(17, False)] * is_harmed, text)
             if code == 0:
                 break
         self.assertEqual((code, self.target.reverted), (0, []), text)
         self.assertEqual(self.target.items, source.items, text)
         self.assertEqual('"late"' in text.partition("definition:")[2], "GlobalSecondaryIndexes" in source.description)
 
-    def test_the_final_step_does_not_grow_with_the_table_even_after_a_broken_stream(self):
+    def test_with_a_trusted_stream_the_final_step_does_not_grow_with_the_table_even_after_a_broken_stream(self):
         reads = []
         for items in [200, 2000]:
             self.prepare(items=items, partitions=4)
@@ -115,10 +115,18 @@ class Switch(unittest.TestCase):
             for number in range(20):
                 self.source.write(number, empty_pages=15 * (number == 19))
             before = (self.source.counts + self.target.counts).total()
-            text = self.finish()
+            text = self.finish("--trust-stream")
+            self.assertNotIn(SAFE, text)
             reads.append((self.source.counts + self.target.counts).total() - before)
             self.assertRegex(text, r"(?s)rechecked the 20 .*writers have stopped.*within 1 s.*16 empty pages")
         self.assertLessEqual(reads[1], 2 * reads[0])
+
+    def test_the_finish_compares_and_finds_a_new_item_that_the_unbroken_stream_withholds(self):
+        self.prepare()
+        self.synchronize("--verify")
+        self.kill()
+        self.source.write(1, empty_pages=1000)
+        self.assertIn("is missing in the target", self.copy.run("--finish", code=17))
 
     def test_the_recheck_finds_a_write_that_the_stream_withholds(self):
         self.prepare()
@@ -127,7 +135,7 @@ class Switch(unittest.TestCase):
         self.copy.wait(lambda: json.loads(self.copy.state.read_text())["changed"])
         self.kill()
         self.source.write(1, empty_pages=1000)
-        self.assertIn('in the attributes ["version"]', self.copy.run("--finish", code=17))
+        self.assertIn('in the attributes ["version"]', self.copy.run("--finish", "--trust-stream", code=17))
 
     def test_no_record_replaces_what_the_scan_has_copied_since(self):
         def write_before_the_scan(operation, _):
@@ -155,7 +163,7 @@ class Switch(unittest.TestCase):
         self.source.write(10)
         self.source.retention = 30
         self.source.jumped += 35
-        self.assertIn("is missing in the target", self.copy.run("--finish", code=17))
+        self.assertIn("is missing in the target", self.copy.run("--finish", "--trust-stream", code=17))
         self.assertIn("after a second copy of 1 item that differed or changed", self.finish("--verify", "--repair"))
 
     def test_a_shard_that_is_opened_late_breaks_the_stream_only_if_it_has_lost_records(self):
@@ -167,7 +175,7 @@ class Switch(unittest.TestCase):
             self.source.write(1)
             self.source.jumped += 30
             self.source.before = lambda _, it: has_lost and "TRIM_HORIZON" in it.values() and setattr(self.source, "retention", 25)
-            self.assertIn("is missing" if has_lost else "rechecked", self.copy.run("--finish", code=17 * has_lost))
+            self.assertIn("is missing" if has_lost else "rechecked", self.copy.run("--finish", "--trust-stream", code=17 * has_lost))
 
     def test_a_repair_passes_a_replaced_stream(self):
         self.prepare(items=10)

@@ -45,8 +45,8 @@ const EXAMPLES: &str = "To move a table that is in use:
   1. forebay copy orders --from https://dynamodb.eu-west-1.amazonaws.com --from-profile aws \\
          --to https://forebay.example.com:8000 --to-profile forebay --follow --verify
   2. When it prints 'in sync', stop the application's writes, and press Ctrl-C.
-  3. Repeat the command with --finish in place of --verify. When it prints 'safe to switch', start the application on
-     the target.
+  3. Repeat the command with --finish in place of --verify. It compares both tables. When it prints 'safe to switch',
+     start the application on the target.
 
 To resume a killed copy, repeat the command. Each end takes its credentials from its profile, or else from
 AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. With the prefix FROM_ or TO_, these variables,
@@ -70,12 +70,16 @@ pub(crate) struct Args {
     /// Also copy every later change, until interrupted; enables the source's stream if necessary
     #[arg(long)]
     follow: bool,
-    /// Compare both tables after the scan, or with --finish after the last write, and name the items that differ
+    /// Compare both tables after the scan, and name the items that differ
     #[arg(long)]
     verify: bool,
-    /// The source's writers are stopped: copy their last changes, or compare both tables if no stream has them all; turn on the target's TTL and stream, and exit
+    /// The source's writers are stopped: copy their last changes, compare both tables, turn on the target's TTL and stream, and exit
     #[arg(long)]
     finish: bool,
+    /// Let --finish skip the comparison if the stream is unbroken. The switch is quicker, but loses any write that the
+    /// stream shows later than --stream-delay
+    #[arg(long, requires = "finish", conflicts_with = "verify")]
+    trust_stream: bool,
     /// Accept a target that has items: replace them, and delete those that the source lacks
     #[arg(long, group = "deletes")]
     overwrite: bool,

@@ -1,7 +1,7 @@
 //! The copy's main loop: it alternates between the stream and the scan, judges differences, and reports.
 //!
-//! *Invariant*: a switch is called safe only after a comparison that began when the writes had ended, or if the stream is
-//! unbroken since before the scan or a comparison. In that case, the keys that changed last are compared too.
+//! *Invariant*: a switch is called safe only after a comparison that began when the writes had ended. `--trust-stream`
+//! finishes without one, and without that verdict, if the stream is unbroken since before the scan or a comparison.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ pub(super) async fn run(
     }
     let share = definition::read_capacity(&source.description) * f64::from(args.share) / 100.0;
     let (units, now) = (args.read_units.map_or(share, f64::from), Instant::now());
-    if args.verify || !state.scans.is_empty() {
+    if args.verify || args.finish || !state.scans.is_empty() {
         console::note(&format!("using up to {units} read units a second of {source}"));
     }
     let ttl_attribute = definition::ttl_attribute(source).await?;
@@ -121,7 +121,8 @@ pub(super) async fn run(
         }
     }
     directory.save(&State { is_finished: true, ..state })?;
-    console::print(&format!("safe to switch: {target} has {contents}\n"));
+    let verdict = if has_compared { "safe to switch" } else { "finished without a comparison" };
+    console::print(&format!("{verdict}: {target} has {contents}\n"));
     Ok(())
 }
 
@@ -176,7 +177,7 @@ impl Rounds<'_> {
     }
 
     fn must_compare(&self) -> bool {
-        !self.has_compared && (self.args.verify || !self.state.has_all_changes())
+        !(self.has_compared || self.args.trust_stream && self.state.has_all_changes())
     }
 
     /// A stream that falls behind goes first, because its records expire.
@@ -348,15 +349,9 @@ impl Rounds<'_> {
             )),
         }
         if self.args.follow && !self.args.finish {
-            let then = match self.state.has_all_changes() {
-                true => "without --verify, it rechecks only the latest changes",
-                false => {
-                    "it will compare both tables, unless you first repeat this command with --verify"
-                }
-            };
-            console::print(&format!(
-                "in sync: to switch, stop the source's writers, press Ctrl-C, and repeat the command with --finish; {then}\n"
-            ));
+            console::print(
+                "in sync: to switch, stop the source's writers, press Ctrl-C, and repeat the command with --finish, which compares both tables\n",
+            );
         }
         Ok(())
     }
