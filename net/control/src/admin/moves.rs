@@ -108,9 +108,9 @@ pub struct DrainStatus {
     pub members: u64,
     /// The total size of the data of the members that have yet to leave, in bytes.
     pub bytes: u64,
-    /// The number of groups in the whole cluster that are waiting for their third replica with data. If a draining node
-    /// is down, or cannot keep up with its leaders, its members are removed before their replacements have the data. So
-    /// `members` can be 0 while groups are still being rebuilt.
+    /// The number of groups in the whole cluster that have fewer than three replicas with data on working shards.
+    /// If a draining node is down, or cannot keep up with its leaders, its members are removed before their
+    /// replacements have the data. So `members` can be 0 while groups are still being rebuilt.
     #[serde(default)]
     pub groups_rebuilding: u64,
     /// Whether no rebuild can proceed. True if `groups_rebuilding` is above 0, and each of the groups that it counts

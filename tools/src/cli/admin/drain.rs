@@ -118,8 +118,8 @@ pub(super) fn drain(
         if progress.is_stuck(drain, Instant::now()) {
             let message = format!(
                 "{name} holds no replicas now, but {} cannot be rebuilt, for lack of a quorum or a destination{}. Keep \
-                 the node's data until `forebay admin groups` shows three replicas for every group, and run this \
-                 command again",
+                 the node's data until `forebay admin groups` shows three running replicas for every group, and run \
+                 this command again",
                 counted(drain.groups_rebuilding, "group"),
                 obstacle.map(|why| format!(": {why}")).unwrap_or_default(),
             );
@@ -253,7 +253,7 @@ impl Progress {
         }
         if *groups_rebuilding > 0 {
             let groups = counted(groups_rebuilding, "group");
-            let rebuilds = format!("waits for the cluster to rebuild a replica of {groups}");
+            let rebuilds = format!("waits for a replica of {groups} to return or be rebuilt");
             words = match members {
                 0 => format!("{node} has no replicas left, but the drain {rebuilds}"),
                 _ => format!("{words}; the drain also {rebuilds}"),
@@ -331,8 +331,8 @@ mod tests {
         let rebuilding = DrainStatus { groups_rebuilding: 8, ..drain(0, 0) };
         assert_eq!(
             words(rebuilding, 25),
-            "10.0.0.1:4700 has no replicas left, but the drain waits for the cluster to rebuild a \
-             replica of 8 groups; rebuilds are blocked: no space"
+            "10.0.0.1:4700 has no replicas left, but the drain waits for a replica of 8 groups to \
+             return or be rebuilt; rebuilds are blocked: no space"
         );
     }
 }

@@ -120,7 +120,8 @@ impl Placement {
     /// Whether the node with the index `place` can give up its shards whose numbers are `number` or higher. There are
     /// three conditions. First, those shards hold no member. Second, it is known for every group whether it has a
     /// member on the node. That is unknown while a group's membership is unreported or changing. Third, every group has
-    /// three members with the data. Groups that are being deleted are exempt from the last two conditions.
+    /// three members with the data, on working shards. Groups that are being deleted are exempt from the last two
+    /// conditions.
     pub fn is_drained(
         &self,
         place: usize,
@@ -131,7 +132,7 @@ impl Placement {
             // **Rule (trimming).** A removed replica's files must stay until three members of its group have the data
             // again. The shards that are being given up may still hold such files, so wait until no group lacks a
             // replica.
-            && self.lacking.iter().all(|id| is_being_deleted(*id))
+            && self.groups_rebuilding().all(&is_being_deleted)
             && self.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
     }
 
@@ -147,24 +148,27 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The groups that may lack a replica because of a drain, which moves all replicas off a node. If the draining node
-    /// is down, or its disk is full or hangs, its members are removed before their replacements have the data. Nothing
-    /// records which groups lost a member in that way. So the result has every group in which fewer than three members
-    /// have the data. The exception is a group that still lists its absent member, without a vote, because that group's
-    /// member was not removed.
+    /// The groups for which a drain waits, because the drained node's files may still be one of their three copies of
+    /// the data. If the draining node is down, or its disk is full or hangs, its members are removed before their
+    /// replacements have the data. Nothing records which groups had a member on that node. So the result has every
+    /// group in which fewer than three members have the data. A member whose shard is down or stalled does not count,
+    /// because it may never return (**Rule (evidence)**).
     pub fn groups_rebuilding(&self) -> impl Iterator<Item = GroupId> {
         let is_rebuilding = |group: &Group| {
             // A group that has not reported to this leader of the system group may lack a replica too.
             let Some((_, report)) = &group.report else { return true };
-            let configuration = &report.at.configuration;
-            let has_copy = |it: &&Member| {
-                it.role == MemberRole::Storage
-                    || configuration.is_learner(it.id) && !self.is_working(it.peer)
-            };
-            configuration.members().iter().filter(has_copy).count() < MEMBERS_WANTED
+            let has_copy =
+                |it: &&Member| it.role == MemberRole::Storage && self.is_working(it.peer);
+            report.at.configuration.members().iter().filter(has_copy).count() < MEMBERS_WANTED
         };
-        let groups = self.lacking.iter().chain(&self.unreported).copied();
-        groups.filter(move |id| self.groups.get(id).is_some_and(is_rebuilding))
+        // While all shards with members work, the result needs no pass over all groups.
+        let all_work =
+            self.load.iter().all(|(peer, members)| *members == 0 || self.is_working(*peer));
+        let ids = match all_work {
+            true => Vec::from_iter(self.lacking.union(&self.unreported).copied()),
+            false => Vec::from_iter(self.groups.keys().copied()),
+        };
+        ids.into_iter().filter(move |id| self.groups.get(id).is_some_and(is_rebuilding))
     }
 
     /// Whether the group's rebuild cannot proceed now: the group has no leader or no quorum, or no shard can take the

@@ -63,7 +63,6 @@ fn a_second_silent_replica_or_a_drain_ends_the_delay() {
 #[test]
 fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
     let rebuilding = |world: &World| world.placement.groups_rebuilding().count();
-    assert_eq!(rebuilding(&during_absence()), 0, "another node's absence delays no drain");
     let events: [fn(&mut World); 4] =
         [|_| (), |it| it.down[2] = None, |it| it.kill(0), |it| it.kill(1)];
     for event in events {
@@ -88,6 +87,27 @@ fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
         world.pass(20);
         assert_eq!(rebuilding(&world), 0);
     }
+}
+
+#[test]
+fn a_drain_does_not_count_a_replica_whose_node_is_down() {
+    let rebuilding = |world: &World| world.placement.groups_rebuilding().count();
+    let mut world = with_delay(600, World::new(3, &[0, 1, 2, 2, 1], 1));
+    world.loses = false;
+    world.pass(20);
+    world.placement.set_drains(&[2].into());
+    world.pass(20);
+    assert_eq!((world.placement.left_on(2, 0).0, rebuilding(&world)), (0, 0));
+    // The replica on node 1 is first still a voter, and later loses its vote to a log replica.
+    world.kill(1);
+    for seconds in [2, 60] {
+        world.pass(seconds);
+        assert_eq!(rebuilding(&world), 1, "after {seconds} s");
+        assert!(!world.placement.is_drained(2, 0, |_| false));
+    }
+    world.down[1] = None;
+    world.pass(20);
+    assert_eq!(rebuilding(&world), 0);
 }
 
 #[test]
