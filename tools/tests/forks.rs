@@ -3,13 +3,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+use forebay_core::archive::Claim;
 use forebay_core::table::{KeySchema, KeyType, Projected, StreamView};
 use forebay_net::client::{Client, ClientConfig, Item, StreamStart};
 use forebay_net::definitions::Definitions;
 
 use crate::archive::{run_well, wait_until_archived};
-use crate::support::nodes::{Layout, PATIENCE, wait_for};
+use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, smallest_config, stderr};
 use crate::support::writers::{create, delete, put_patiently, repeat};
 use crate::support::{scratch, text};
@@ -180,6 +182,83 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
     assert_eq!(recovered.indexes().await.unwrap()[0].name, "by-size");
     assert!(capacity(copy, &[]).contains("demand"));
     nodes.stop();
+}
+
+/// Three nodes whose table has an archived item, and their folder in the archive.
+fn archived_cluster(dir: &Path) -> (Nodes, PathBuf) {
+    let nodes = Layout::of(3).sections(&section(dir)).start(dir);
+    nodes.init(3);
+    on(nodes.node(0), &["tables", "create", "orders", "--key", "id:S"]);
+    put_and_archive(nodes.node(0), "shared");
+    nodes.wait_until_equal();
+    let mut folders = fs::read_dir(dir.join("archive")).unwrap().map(|it| it.unwrap().path());
+    (nodes, folders.find(|it| it.join("claims").exists()).unwrap())
+}
+
+/// Runs `admin recover` on node 0, and returns whether the recovery was recorded in `folder`.
+fn recover_first_node(nodes: &Nodes, folder: &Path) -> bool {
+    let [second, third] = [1, 2].map(|place| nodes.natives[place].to_string());
+    patiently_on(nodes.node(0), &["admin", "recover", "--yes", "--lost", &second, &third]);
+    let mut tables = fs::read_dir(folder.join("tables")).unwrap();
+    tables.any(|it| it.unwrap().path().join("recoveries").exists())
+}
+
+/// Stores a claim that the cluster does not know. It follows all that a test's cluster makes.
+fn put_unknown_claim(folder: &Path, number: u64) {
+    let claim = Claim { number: 1_000_000 + number, token: 1, micros: 1 };
+    fs::write(folder.join("claims").join(claim.to_string()), "").unwrap();
+}
+
+#[test]
+#[cfg_attr(quick, ignore = "slow")]
+fn a_recovery_that_is_rehearsed_on_copied_files_does_not_hide_the_originals_later_writes() {
+    let Some(dir) = scratch() else { return };
+    let (mut nodes, folder) = archived_cluster(dir.path());
+    (0..3).for_each(|place| nodes.kill(place));
+    let (data, original) = (nodes.data_dir(0), dir.path().join("original"));
+    fs::rename(&data, &original).unwrap();
+    assert!(Command::new("cp").arg("-a").args([&original, &data]).status().unwrap().success());
+    nodes.restart(0);
+    assert!(!recover_first_node(&nodes, &folder));
+    put_and_archive(nodes.node(0), "copy");
+    assert_eq!(restored(nodes.node(0), &[]), ["shared", "copy"]);
+    nodes.kill(0);
+
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&original, &data).unwrap();
+    (0..3).for_each(|place| nodes.restart(place));
+    put_and_archive(nodes.node(0), "original");
+    assert_eq!(restored(nodes.node(0), &[]), ["shared", "original"]);
+    assert!(forks(nodes.node(0)).is_empty());
+    nodes.stop();
+}
+
+/// The files of a disk snapshot do not show that they are copies, so only the original's new claims reveal a rehearsal.
+#[test]
+#[cfg_attr(quick, ignore = "slow")]
+fn a_recovery_takes_the_folder_only_if_no_other_cluster_keeps_claiming_it() {
+    for is_rehearsal in [false, true] {
+        let Some(dir) = scratch() else { return };
+        let (mut nodes, folder) = archived_cluster(dir.path());
+        (1..3).for_each(|place| nodes.kill(place));
+        put_unknown_claim(&folder, 0);
+        let is_recorded = std::thread::scope(|scope| {
+            let (_running, stopped) = std::sync::mpsc::channel::<()>();
+            let folder = &folder;
+            scope.spawn(move || {
+                let timeout = Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+                let mut number = 0;
+                while is_rehearsal && stopped.recv_timeout(Duration::from_millis(500)) == timeout {
+                    number += 1;
+                    put_unknown_claim(folder, number);
+                }
+            });
+            recover_first_node(&nodes, folder)
+        });
+        put_and_archive(nodes.node(0), "copy");
+        assert_eq!((is_recorded, forks(nodes.node(0)).len()), (!is_rehearsal, is_rehearsal.into()));
+        nodes.stop();
+    }
 }
 
 #[tokio::test]

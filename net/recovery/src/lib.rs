@@ -25,12 +25,14 @@
 //! | `view` | repeats surveys until they agree |
 //! | `reconcile` | updates an older catalog from the shards |
 //! | `origin` | chooses between a survivor and the archive |
+//! | `claims` | keeps a copy of a cluster out of the original's archive folder |
 //! | `leader` | the steps on a forced replica |
 //! | `run` | their order |
 //! | `report`, `unserved` | what operators see |
 //!
 //! The command and the simulator both run this code, each with its own [`Transport`] and [`Runtime`].
 
+mod claims;
 mod leader;
 mod nodes;
 mod origin;

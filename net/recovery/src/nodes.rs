@@ -11,10 +11,12 @@ use forebay_control::admin::{AdminAnswer, AdminCommand, NodeDescription};
 use forebay_control::cluster::{Topology, peer_of};
 use forebay_control::recover::{
     Bytes, CatalogImage, RecoverAnswer, RecoverCommand, RecoverStep, ReplicaDetails, ReplicaId,
-    ShardSurvey,
+    ReplicaReport, ShardSurvey,
 };
+use forebay_core::archive::{ArchiveCommand, ArchiveState};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
+use forebay_core::message::ErrorCode;
 use forebay_services::{CallError, Reply, Transport};
 use futures_util::future::{join_all, try_join_all};
 
@@ -30,6 +32,8 @@ const RETRIES: Duration = Duration::from_secs(10);
 const AFTER_LEASE: Duration = Duration::from_millis(1100);
 /// The longest pause between two attempts of a call.
 const PAUSE_MAX: Duration = Duration::from_millis(1500);
+/// The pause between two searches for the system group's leader.
+const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) type Surveys = BTreeMap<Peer, ShardSurvey>;
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;
@@ -247,6 +251,31 @@ impl Nodes {
 
     pub(crate) async fn step(&self, peer: Peer, step: RecoverStep) -> Result<RecoverAnswer> {
         self.ask(peer, RecoverCommand::Step(self.session, step)).await
+    }
+
+    /// Sends a command to the leader among the system group's `replicas`. That leader defers a claim until it knows
+    /// whether the nodes run on copied files, which it learns from their archivers.
+    pub(crate) async fn ask_archive(
+        &self,
+        replicas: &[ReplicaReport],
+        command: ArchiveCommand,
+    ) -> Result<ArchiveState> {
+        let (command, began) = (AdminCommand::Archive(Box::new(command)), self.runtime.elapsed());
+        let mut failure = Error::Changed;
+        while self.runtime.elapsed() - began < RETRIES {
+            failure = Error::Changed;
+            for address in replicas.iter().filter_map(|it| self.topology.native(it.id.peer)) {
+                match timeout(&*self.runtime, SILENCE, self.call(address, &command)).await {
+                    Some(Ok(AdminAnswer::Archive(state))) => return Ok(*state),
+                    Some(Err(error)) if error.code == Some(ErrorCode::Overloaded) => {
+                        failure = Error::Archive(error.message);
+                    }
+                    _ => {}
+                }
+            }
+            self.runtime.sleep(LEADER_PAUSE).await;
+        }
+        Err(failure)
     }
 
     /// Repeats a command until the shard has done it.

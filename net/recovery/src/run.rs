@@ -13,8 +13,10 @@ use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
+use futures_util::lock::Mutex;
 use futures_util::{StreamExt, stream};
 
+use crate::claims;
 use crate::leader::Leader;
 use crate::nodes::{Nodes, Rows};
 use crate::origin::{self, History, Origin, doubted_micros};
@@ -33,6 +35,8 @@ const FILLS_AT_ONCE: usize = 2;
 const EPOCH_STEP: u64 = 1024;
 /// Routers learn within this time that an emptied index serves no reads.
 const DEFINITION_AGE_MAX: Duration = Duration::from_millis(1500);
+const FORKED: &str = "This cluster runs on copied files, or another cluster uses its folder in the archive. So it leaves \
+                      that folder as it is, and continues in a new one; see `forebay archive status`.";
 
 /// A lost range, and what it continues from.
 struct Piece {
@@ -58,6 +62,11 @@ pub struct Recovery {
     nodes: Nodes,
     surveyor: Surveyor,
     archive: OnceCell<Option<Archive>>,
+    /// The cluster's folders when the first round began. The cluster may fork as soon as its system group serves again,
+    /// but the later rounds still read the folder that the plan has read.
+    folders: Option<ClusterArchive>,
+    /// The result of [`claims::claim`].
+    owns_folder: Mutex<Option<bool>>,
     leaders: BTreeMap<GroupId, Leader>,
     /// The ranges that the plan starts empty, by table.
     planned_empty: Vec<(TableId, KeyRange)>,
@@ -115,6 +124,8 @@ impl Recovery {
             nodes,
             surveyor,
             archive,
+            folders: None,
+            owns_folder: Mutex::default(),
             leaders,
             planned_empty,
             resynced,
@@ -217,6 +228,7 @@ impl Recovery {
         if self.force(view).await? {
             return Ok(());
         }
+        self.folders = self.folders.take().or_else(|| view.catalog.archive.clone());
         if view.has_lost_system() {
             return self.recover_system(view).await;
         }
@@ -296,9 +308,8 @@ impl Recovery {
     async fn recover_system(&self, view: &View) -> Result<()> {
         (self.host.observe)(Event::Step("recovering the system group"));
         let (nodes, mut catalog) = (&self.nodes, view.catalog.clone());
-        // Otherwise the cluster would take its own last claims for a copy's, and leave its folder.
         if let Some(((archive, _), stored)) = self.archive(view)?.zip(catalog.archive.as_mut()) {
-            stored.claims.adopt(&archive.folder(ClusterId(stored.cluster_id)).claims().await?);
+            claims::adopt_lost(archive, stored).await?;
         }
         let replicas = view.groups.get(&GroupId::SYSTEM).map_or(&[][..], |it| &it.replicas);
         let donor = view.system_donor();
@@ -361,7 +372,9 @@ impl Recovery {
     }
 
     fn archive<'a>(&'a self, view: &'a View) -> Result<Option<(&'a Archive, &'a ClusterArchive)>> {
-        let Some(stored) = &view.catalog.archive else { return Ok(None) };
+        let Some(stored) = self.folders.as_ref().or(view.catalog.archive.as_ref()) else {
+            return Ok(None);
+        };
         if self.archive.get().is_none() {
             let _ = self.archive.set((self.host.open_archive)(&stored.settings)?);
         }
@@ -611,27 +624,37 @@ impl Recovery {
         let mut is_doubt_lost = true;
         let obstacle = match self.archive(view)? {
             None => "the command has left the archive out".to_owned(),
-            // Each further attempt would delay another range.
-            Some(_) if self.is_archive_unwritable.get() => return Ok(()),
-            Some((archive, _)) => {
+            Some((archive, stored)) => {
+                // The lock makes the ranges share one claim.
+                let mut owns_folder = self.owns_folder.lock().await;
+                // Each further attempt would delay another range.
+                if self.is_archive_unwritable.get() {
+                    return Ok(());
+                }
                 let table = TableKey { cluster: ClusterId(stored.cluster_id), id: loss.table_id.0 };
-                let (range, floor_micros) = (&loss.range, loss.seal.floor_micros);
-                let stored = match record {
-                    Record::Pending(doubted) if recorded.recovered_micros < floor_micros => {
-                        let times = (recorded.recovered_micros, floor_micros);
-                        archive.put_pending_recovery(table, range, times, doubted).await
-                    }
-                    // If an interrupted run has recorded this recovery, nothing would settle a pending record.
-                    Record::Pending(_) | Record::Sealed => {
-                        let doubts = self.doubted_micros.into_iter().chain(recorded.doubted_micros);
-                        archive.put_recovery(table, range, floor_micros, doubts.min()).await
-                    }
+                let claimed = match *owns_folder {
+                    Some(owns) => Ok(owns),
+                    None => claims::claim(&self.nodes, view, archive, table.cluster).await,
                 };
-                let Err(error) = stored else { return Ok(()) };
+                *owns_folder = claimed.as_ref().ok().copied();
+                drop(owns_folder);
+                let written = match claimed {
+                    Ok(true) => self
+                        .write_record(archive, table, piece, record)
+                        .await
+                        .map_err(|it| it.to_string()),
+                    Ok(false) => {
+                        self.report.borrow_mut().warnings.insert(FORKED.to_owned());
+                        Ok(())
+                    }
+                    Err(Error::Archive(words)) => Err(words),
+                    Err(error) => return Err(error),
+                };
+                let Err(words) = written else { return Ok(()) };
                 self.is_archive_unwritable.set(true);
                 // The pending record has the doubt, or its failure has had a warning of its own.
                 is_doubt_lost = matches!(record, Record::Pending(_));
-                error.to_string()
+                words
             }
         };
         let duration = if is_doubt_lost { "Even after that" } else { "Until then" };
@@ -641,6 +664,28 @@ impl Recovery {
              {duration}, a restore to a time between the loss and now may have a part of an interrupted transaction."
         ));
         Ok(())
+    }
+
+    async fn write_record(
+        &self,
+        archive: &Archive,
+        table: TableKey,
+        Piece { loss, origin, .. }: &Piece,
+        record: Record,
+    ) -> std::result::Result<(), forebay_archive::Error> {
+        let (range, floor_micros, recorded) =
+            (&loss.range, loss.seal.floor_micros, origin.recorded);
+        match record {
+            Record::Pending(doubted) if recorded.recovered_micros < floor_micros => {
+                let times = (recorded.recovered_micros, floor_micros);
+                archive.put_pending_recovery(table, range, times, doubted).await
+            }
+            // If an interrupted run has recorded this recovery, nothing would settle a pending record.
+            Record::Pending(_) | Record::Sealed => {
+                let doubts = self.doubted_micros.into_iter().chain(recorded.doubted_micros);
+                archive.put_recovery(table, range, floor_micros, doubts.min()).await
+            }
+        }
     }
 
     async fn discard(
