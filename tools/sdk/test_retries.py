@@ -1,4 +1,4 @@
-"""With the SDKs' default retries, no call fails or counts twice when leaders die, routers die or responses are lost.
+"""With the SDKs' default retries and recognised ids, no call fails or counts twice when leaders die, routers die or responses are lost.
 
 FOREBAY_KILLS sets how many leaders and routers are killed.
 """
@@ -29,6 +29,12 @@ KILLS = int(os.environ.get("FOREBAY_KILLS", "2"))
 WRITERS_PER_SDK = 16
 PORT_IN_USE = 13
 cluster = functools.cache(test_production.Cluster)
+
+
+@functools.cache
+def javascript_key():
+    """Routers ignore the ids of this SDK by default."""
+    return cluster().create_key("javascript", "--read", "*", "--write", "*", "--retry-ids", "on")
 
 
 def address_of(router):
@@ -115,6 +121,7 @@ class DroppingProxy(http.server.ThreadingHTTPServer):
 class Retries(unittest.TestCase):
     def setUp(self):
         self.cluster, self.table, self.values = cluster(), self._testMethodName, []
+        javascript_key()
         self.client = self.connect(address_of(self.cluster.http))
         stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
         self.client.create_table(**definition(self.table, StreamSpecification=stream))
@@ -144,7 +151,7 @@ class Retries(unittest.TestCase):
     @contextlib.contextmanager
     def writers(self, address):
         """Runs both SDKs' writers. Then checks that each write has taken effect once."""
-        key, client, stop = self.cluster.root, self.connect(address), threading.Event()
+        key, client, stop = javascript_key(), self.connect(address), threading.Event()
         env = {**os.environ, "AWS_ACCESS_KEY_ID": key["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"]}
         command = ["node", "--no-warnings", "writers.test.mjs", f"http://{address}", self.table, str(WRITERS_PER_SDK)]
         node = subprocess.Popen(command, cwd=CLIENTS, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE)

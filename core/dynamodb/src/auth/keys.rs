@@ -40,10 +40,10 @@ pub struct KeyInfo {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RetryIds {
-    /// Yes, except for the SDKs whose ids repeat after a fork.
+    /// Only for the SDKs that draw every id from the operating system.
     #[default]
     Auto,
-    /// Yes, for every SDK.
+    /// Yes, for every client.
     On,
     /// No: each retry is a new write.
     Off,

@@ -9,19 +9,18 @@
 //! ```
 //!
 //! **Rule (when in doubt, execute).** If two calls share an id, the retry of one is acknowledged without effect. A write
-//! that counts twice is only DynamoDB's behaviour. So the ids of an SDK that can repeat them are ignored.
-
-use std::sync::LazyLock;
+//! that counts twice is only DynamoDB's behaviour. So ids count only if the client is known never to repeat them.
 
 use forebay_core::retry::Invocation;
-use memchr::memmem::Finder;
 
 use super::Request;
 use crate::auth::RetryIds;
 
-/// These SDKs draw ids from a generator in the process's memory, so forked workers all draw the same ones.
-const REPEATS_IDS_AFTER_FORK: [&[u8]; 2] = [b"cpp", b"rust"];
-static SDK_PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("aws-sdk-"));
+/// How a word of the user agent begins, for the SDKs that draw every id from the operating system: through Python's
+/// `os.urandom`, Go's `crypto/rand` and Ruby's `SecureRandom`. A generator or a cache in the process's memory gives equal
+/// ids to all processes that were forked from it, or restored from its snapshot.
+const TRUSTED_SDKS: [&[u8]; 4] = [b"Boto3/", b"Botocore/", b"aws-sdk-go-v2/", RUBY];
+const RUBY: &[u8] = b"aws-sdk-ruby3/";
 
 impl Request {
     /// The attempt that this request is, if its client has named the call and `ids` allows using that name.
@@ -29,9 +28,9 @@ impl Request {
     pub fn invocation(&self, key_id: &str, ids: RetryIds) -> Option<Invocation> {
         let id = self.first_value("amz-sdk-invocation-id");
         let id = id.or_else(|| self.first_value("aws-sdk-invocation-id"))?;
-        let sdk = self.sdk_language();
+        let sdk = self.trusted_sdk();
         let is_used = match ids {
-            RetryIds::Auto => !REPEATS_IDS_AFTER_FORK.contains(&sdk),
+            RetryIds::Auto => sdk.is_some(),
             RetryIds::On => true,
             RetryIds::Off => false,
         };
@@ -43,18 +42,16 @@ impl Request {
         self.head.values(header).next().filter(|value| !value.is_empty())
     }
 
-    /// The word `ruby` of the user agent `aws-sdk-ruby3/3.211.0`. It is empty for other clients.
-    fn sdk_language(&self) -> &[u8] {
-        let agent = self.first_value("User-Agent").unwrap_or_default();
-        let Some(at) = SDK_PREFIX.find(agent) else { return &[] };
-        let rest = &agent[at + SDK_PREFIX.needle().len()..];
-        &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).count()]
+    /// The entry of [`TRUSTED_SDKS`] that the user agent names.
+    fn trusted_sdk(&self) -> Option<&'static [u8]> {
+        let mut words = self.first_value("User-Agent")?.split(|byte| *byte == b' ');
+        words.find_map(|word| TRUSTED_SDKS.into_iter().find(|sdk| word.starts_with(sdk)))
     }
 
     /// Which attempt of its call the request says that it is, from 1 on.
-    fn attempt(&self, sdk: &[u8]) -> u8 {
+    fn attempt(&self, sdk: Option<&[u8]>) -> u8 {
         match self.first_value("amz-sdk-request").and_then(attempt_in) {
-            Some(retries) if sdk == b"ruby" => retries.saturating_add(1),
+            Some(retries) if sdk == Some(RUBY) => retries.saturating_add(1),
             Some(attempt) => attempt.max(1),
             None => self.first_value("aws-sdk-retry").map_or(0, leading_number).saturating_add(1),
         }
@@ -82,7 +79,7 @@ mod tests {
 
     fn invocation([key, id, operation, body, attempt]: [&str; 5]) -> Option<Invocation> {
         let headers = format!("Amz-Sdk-Invocation-Id: {id}\r\namz-sdk-request: {attempt}");
-        request(&headers, operation, body).invocation(key, RetryIds::Auto)
+        request(&headers, operation, body).invocation(key, RetryIds::On)
     }
 
     fn attempt_of(agent: &str, headers: &str, ids: RetryIds) -> Option<u8> {
@@ -109,19 +106,28 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_repeat_after_a_fork_are_ignored_unless_the_access_key_turns_them_on() {
+    fn only_ids_from_the_operating_system_count_unless_the_access_key_turns_ids_on() {
         let retry = "amz-sdk-invocation-id: id\r\namz-sdk-request: attempt=2";
         for (agent, by_default) in [
             ("aws-sdk-cpp/1.11.833 ua/2.1 api/DynamoDB os/Linux lang/c++#C++11", None),
-            ("shop/1.0 aws-sdk-cpp/1.9.0", None),
             ("aws-sdk-rust/1.3.3 os/linux lang/rust/1.81.0", None),
+            ("aws-sdk-java/2.30.1 md/io#sync", None),
+            ("aws-sdk-js/3.901.0 ua/2.1", None),
+            ("aws-sdk-kotlin/1.4.0", None),
+            ("aws-sdk-php/3.300.0", None),
+            ("aws-sdk-dotnet-coreclr/4.0.0", None),
+            ("shop/1.0", None),
+            ("not-Botocore/1.0", None),
+            ("", None),
             ("aws-sdk-go-v2/1.30.0 os/linux", Some(2)),
+            ("APN/1.0 Terraform/1.9.0 aws-sdk-go-v2/1.30.0", Some(2)),
             ("Boto3/1.45.8 md/Botocore#1.45.8", Some(2)),
-            ("aws-sdk-", Some(2)),
+            ("shop/1.0 Botocore/1.45.8", Some(2)),
+            ("aws-sdk-ruby3/3.211.0 ua/2.1", Some(3)),
         ] {
             let all = [RetryIds::Auto, RetryIds::On, RetryIds::Off];
             let attempts = all.map(|ids| attempt_of(agent, retry, ids));
-            assert_eq!(attempts, [by_default, Some(2), None], "{agent}");
+            assert_eq!(attempts, [by_default, by_default.or(Some(2)), None], "{agent}");
         }
     }
 
@@ -136,7 +142,7 @@ mod tests {
             (php, "aws-sdk-invocation-id: id\r\naws-sdk-retry: 1/50", 2),
             (php, "aws-sdk-invocation-id: id\r\namz-sdk-request: attempt=2; max=3", 2),
         ] {
-            assert_eq!(attempt_of(agent, headers, RetryIds::Auto), Some(attempt), "{headers}");
+            assert_eq!(attempt_of(agent, headers, RetryIds::On), Some(attempt), "{headers}");
         }
     }
 }

@@ -109,8 +109,10 @@ fn put(
         .into_iter()
         .map(|(name, value)| format!("{name}: {value}\r\n"));
     let mut decoder = Decoder::default();
-    let head =
-        format!("POST / HTTP/1.1\r\n{}amz-sdk-invocation-id: call\r\n", String::from_iter(headers));
+    let head = format!(
+        "POST / HTTP/1.1\r\n{}user-agent: Boto3/1\r\namz-sdk-invocation-id: call\r\n",
+        String::from_iter(headers)
+    );
     decoder.push(format!("{head}content-length: {}\r\n\r\n{body}", body.len()).as_bytes());
     let Some(Event::Request(request)) = decoder.next_event() else {
         panic!("the request is invalid")

@@ -170,7 +170,8 @@ impl Request {
     pub(super) fn first_lines(&self) -> String {
         let (Request { stream, number, .. }, attempt) = (self, self.attempts + 1);
         format!(
-            "POST / HTTP/1.1\r\namz-sdk-invocation-id: {stream}-{number}\r\namz-sdk-request: attempt={attempt}\r\n"
+            "POST / HTTP/1.1\r\nuser-agent: Boto3/1\r\n\
+             amz-sdk-invocation-id: {stream}-{number}\r\namz-sdk-request: attempt={attempt}\r\n"
         )
     }
 }

@@ -163,8 +163,9 @@ impl Sdk {
             format!("POST / HTTP/1.1\r\nX-Amz-Target: DynamoDB_20120810.{operation}\r\n");
         let (mut timeout, mut delay) = (12 * SECOND, 0);
         if call.may_retry {
-            request +=
-                &format!("amz-sdk-invocation-id: {id}\r\namz-sdk-request: attempt={attempt}\r\n");
+            request += &format!(
+                "user-agent: Boto3/1\r\namz-sdk-invocation-id: {id}\r\namz-sdk-request: attempt={attempt}\r\n"
+            );
             timeout = [5 * MILLI, 100 * MILLI, SECOND, SECOND][self.random.below(4)];
             delay = between(&mut self.random, 0, SECOND) * u64::from(self.random.chance(1, 6));
         }

@@ -86,8 +86,8 @@ enum Command {
     Set {
         /// The key's name or id
         key: String,
-        /// Whether an SDK's retry is recognised by its id: `off` for processes that are restored from one snapshot, `on`
-        /// for C++ and Rust programs that never fork, or `auto`; see docs/guides/retries.md
+        /// Whether an SDK's retry is recognised by its id: `auto` does so for Python, Go and Ruby, `on` is for other
+        /// programs that are never forked or restored from a snapshot, and `off` executes every retry; see docs/guides/retries.md
         #[arg(long, value_name = "auto|on|off", value_parser = retry_ids, group = "changes")]
         retry_ids: Option<RetryIds>,
         /// Set a value of aws:PrincipalTag; may be repeated

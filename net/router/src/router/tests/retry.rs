@@ -6,8 +6,9 @@ use crate::router::requests::REQUESTS_MAX;
 
 /// The request as an attempt of an SDK's call.
 pub(super) fn named(request: Vec<u8>, id: u64, number: u8) -> Vec<u8> {
-    let headers =
-        format!("\r\namz-sdk-invocation-id: {id}\r\namz-sdk-request: attempt={number}\r\n");
+    let headers = format!(
+        "\r\nuser-agent: Boto3/1\r\namz-sdk-invocation-id: {id}\r\namz-sdk-request: attempt={number}\r\n"
+    );
     String::from_utf8(request).unwrap().replacen("\r\n", &headers, 1).into_bytes()
 }
 
