@@ -59,6 +59,7 @@ class GlobalTables(Case):
         eventually(lambda: replicas() is None)
         self.client.delete_table(TableName="users")
         self.assertEqual(names(self.far), {"grace"})
+        self.fails("ResourceInUseException", "replicas release", self.far.put_item, TableName="users", Item={"pk": {"S": "late"}})
 
     def test_a_region_that_deletes_removed_replicas_loses_no_write_and_takes_the_replica_again(self):
         def add():

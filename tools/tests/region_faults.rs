@@ -131,6 +131,43 @@ fn a_lagging_replica_is_not_equal_and_is_drained_before_it_goes() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
+fn only_the_removal_of_a_lost_region_gives_up_writes_and_its_replica_then_awaits_its_release() {
+    let Some(dir) = scratch() else { return };
+    let [eu, us] = ["eu", "us"].map(|name| start(dir.path(), name));
+    make_global(&eu, &us);
+    well(&eu, "tables create lost --key id:N");
+    well(&eu, "replicas add lost us");
+    // Each region returns at an address that the other does not know.
+    eu.stop();
+    us.stop();
+    let [eu, us] = ["eu", "us"].map(|name| start(dir.path(), name));
+    let node = eu.native().to_string();
+    let remove = move || forebay(&["replicas", "remove", "things", "us", "--yes", "--node", &node]);
+    let removal = std::thread::spawn(remove);
+    wait_for("deleting", || well(&eu, "replicas list things").contains("us\tdeleting"));
+    well(&us, r#"put things {"id":1}"#);
+
+    // This removal began later, so the first one has had the time to give up too.
+    assert!(well(&eu, "replicas remove lost us --lost --yes").contains("us was not drained"));
+    assert!(!removal.is_finished());
+    refused_with(run(&us, "replicas release lost"), 1, &["is not removed"]);
+    pair(&eu, &us);
+    let removal = removal.join().unwrap();
+    assert!(code(&removal) == 0 && stderr(&removal).contains("--lost"), "{removal:?}");
+    assert_eq!(items(&eu).lines().count(), 2);
+
+    for table in ["things", "lost"] {
+        let put = format!(r#"put {table} {{"id":2}}"#);
+        wait_for("rejected", || stderr(&run(&us, &put)).contains("replicas release"));
+        assert!(well(&us, &format!("replicas list {table}")).contains("was removed"));
+        well(&eu, &put);
+        well(&us, &format!("replicas release {table}"));
+        well(&us, &put);
+    }
+}
+
+#[test]
 #[ignore = "needs the release that FOREBAY_RELEASED names"]
 fn a_region_of_the_last_release_is_drained_and_its_settings_are_reported() {
     let Some(dir) = scratch() else { return };

@@ -71,7 +71,7 @@ pub struct Regions {
     pub copy: u64,
     /// Values that were written before this time have reached all replicas (**Rule (region floor)**).
     pub floor_micros: u64,
-    /// This replica is being removed, and rejects writes.
+    /// This replica rejects writes, because it is being removed, or was removed and is not released yet.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_leaving: bool,
     /// It has a [`Sharing`], so another region can disable its TTL.
@@ -83,12 +83,19 @@ pub struct Regions {
 }
 
 impl Regions {
-    /// Whether this replica was removed, and is an ordinary table now.
+    /// Whether this replica was removed.
     #[must_use]
     pub fn is_detached(&self) -> bool {
         self.members
             .get(&self.region)
             .is_none_or(|it| it.is_removed || it.table != Some(self.table))
+    }
+
+    /// Whether this replica was removed, and rejects writes until an operator releases it. Its clients would otherwise
+    /// go on writing to a table that no other region hears of.
+    #[must_use]
+    pub fn awaits_release(&self) -> bool {
+        self.is_leaving && self.is_detached()
     }
 
     /// The other replicas, by region.
@@ -209,11 +216,13 @@ pub enum ReplicaChange {
         /// Another one's.
         region: String,
     },
-    /// Removes the replica in this region once its writes have arrived elsewhere. It keeps its items as an ordinary
-    /// table.
+    /// Removes the replica in this region once its writes have arrived elsewhere. It keeps its items, and
+    /// [awaits its release](Regions::awaits_release).
     Drain(String),
     /// The same, but an unreachable region is given up after a bounded wait.
     Remove(String),
+    /// Makes this removed replica an ordinary table, which takes writes.
+    Release,
     /// Ends a removal, unless the members have changed since `copy`.
     Detach {
         /// See [`Regions::copy`].
@@ -371,6 +380,8 @@ impl Replicas {
     /// Makes a change. If that changes the members, `revision` names the copies that follow.
     pub(crate) fn change(&mut self, change: &ReplicaChange, revision: u64) {
         let before = self.regions.members.clone();
+        let is_released = *change == ReplicaChange::Release
+            || self.regions.is_detached() && !self.regions.is_leaving;
         match change {
             ReplicaChange::Add { region, .. } => {
                 let known = self.regions.members.get(region);
@@ -394,7 +405,7 @@ impl Replicas {
             &ReplicaChange::DetachAll(copy) if copy == self.regions.copy => {
                 self.regions.members.values_mut().for_each(|it| it.is_removed = true);
             }
-            ReplicaChange::Dispose { .. } => {
+            ReplicaChange::Dispose { .. } | ReplicaChange::Release => {
                 self.safeguards.iter_mut().for_each(|it| it.awaits_deletion = false);
             }
             ReplicaChange::Merge(greeting) if self.knows(greeting) => {
@@ -462,6 +473,7 @@ impl Replicas {
         }
         self.settle_safeguards();
         let regions = &mut self.regions;
+        regions.is_leaving |= regions.is_detached() && !is_released;
         regions.shares_definition = self.sharing.is_some();
         let removed = |members: &Members| members.values().filter(|it| it.is_removed).count();
         let skips_copies =

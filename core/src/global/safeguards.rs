@@ -1,7 +1,7 @@
 //! Keeps a global table complete when a replica leaves (**Rule (region drain)**) or loses values (**Rule (resync)**).
 //!
 //! ```text
-//!   leave:   requested ─► the replica rejects writes ─► those that stay have its writes ─► detached
+//!   leave:   requested ─► the replica rejects writes ─► those that stay have its writes ─► detached ─► released
 //!   resync:  a loss ─► the floor falls to 0 ─► all replicas copy to each other ─► the floor rises ─► pruning ─► ready
 //! ```
 //!

@@ -34,7 +34,7 @@ pub enum ConfigureTarget<'a> {
     /// The table with this id. The reply is a [`SettingsReply`], or
     /// [`ErrorCode::ConditionFailed`](super::ErrorCode::ConditionFailed) unless the new revision follows the stored one.
     Existing(u64),
-    /// A replica of a [global table](crate::global). The settings are empty or [`ReplicaAction::NEVER_GIVE_UP`], and
+    /// A replica of a [global table](crate::global). The settings are empty except for [`ReplicaAction::Remove`], and
     /// the reply is a [`SettingsReply`].
     Replica {
         /// What to do with it.
@@ -52,7 +52,8 @@ pub enum ConfigureTarget<'a> {
 pub enum ReplicaAction {
     /// Creates it, and fills it.
     Add,
-    /// Drains it, and leaves it as an ordinary table. An unreachable region is given up after a bounded wait.
+    /// Drains it, and leaves it as a table that rejects writes. The settings are [`ReplicaAction::NEVER_GIVE_UP`],
+    /// [`ReplicaAction::GIVE_UP`] or [`ReplicaAction::RELEASE`].
     Remove,
     /// Has its next verification begin now.
     Verify,
@@ -64,8 +65,13 @@ pub enum ReplicaAction {
 }
 
 impl ReplicaAction {
-    /// The settings of a removal that waits for an unreachable region.
+    /// The settings of a removal that waits for an unreachable region. Empty settings mean the same, but a node of 0.5.0
+    /// gives the region up for them.
     pub const NEVER_GIVE_UP: &[u8] = b"wait";
+    /// The settings of a removal that gives up an unreachable region after a bounded wait.
+    pub const GIVE_UP: &[u8] = b"lost";
+    /// The settings that let the table of a removed replica take writes again. The region is empty.
+    pub const RELEASE: &[u8] = b"release";
     /// The region of a repair that restores every item that any replica has.
     pub const ANY_REGION: &str = "*";
 }

@@ -401,6 +401,11 @@ impl FeatureState {
             if own == region {
                 return Err(format!("the table is in {region} already"));
             }
+            if self.replicas.as_ref().is_some_and(|it| it.regions.awaits_release()) {
+                return Err(format!(
+                    "the replica in {own} was removed; delete its table, or run `forebay replicas release` first"
+                ));
+            }
             if self.replicas.as_ref().is_none_or(|it| it.regions.is_detached()) {
                 next.replicas = Some(Replicas::first(revision, own, table));
             }
@@ -413,6 +418,12 @@ impl FeatureState {
                 if !members.contains_key(region) =>
             {
                 return Err(format!("the table has no replica in {region}"));
+            }
+            ReplicaChange::Release if !replicas.regions.is_detached() => {
+                return Err(format!(
+                    "the replica in {} is not removed; release it in its own region, once its removal is complete",
+                    replicas.regions.region
+                ));
             }
             ReplicaChange::Repair(Missing::Trust(region))
                 if members

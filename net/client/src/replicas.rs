@@ -51,28 +51,46 @@ impl Table {
         self.change_replica(ReplicaAction::Add, region).await
     }
 
-    /// Ends the replication with a region, also with one that is lost. That region keeps an ordinary table.
+    /// Ends the replication with a region. That region keeps the table, which rejects writes until
+    /// [`Table::release_replica`] is called there.
     ///
-    /// It waits until the replica's writes have arrived elsewhere, however long that takes. A region that is
-    /// unreachable for 20 seconds is given up: see [`Table::replica_loss`].
+    /// It waits until the replica's writes have arrived elsewhere, however long that takes, also if a region is
+    /// unreachable.
     pub async fn remove_replica(&self, region: &str) -> Result<(), ClientError> {
         self.begin_replica_removal(region).await?;
-        loop {
-            let state = self.settings().await?.1.feature_state;
-            let Some(replicas) = state.replicas else { return Ok(()) };
-            let member = replicas.regions.members.get(region);
-            // The partitions here reject writes until they have logged that the table is detached.
-            let rejects_writes = replicas.regions.is_detached() && state.applied < state.revision;
-            if !rejects_writes && !member.is_some_and(|it| replicas.is_leaving(it)) {
-                return Ok(());
-            }
+        while self.replicas().await?.iter().any(|it| it.region == region && it.is_leaving) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// Like [`Table::remove_replica`], without the wait.
     pub async fn begin_replica_removal(&self, region: &str) -> Result<(), ClientError> {
-        self.change_replica(ReplicaAction::Remove, region).await
+        self.change_replica_with(ReplicaAction::Remove, region, ReplicaAction::NEVER_GIVE_UP).await
+    }
+
+    /// Like [`Table::begin_replica_removal`], for a region that is lost. If it is unreachable for 20 seconds, the writes
+    /// that it has not sent are given up: see [`Table::replica_loss`].
+    pub async fn begin_lost_replica_removal(&self, region: &str) -> Result<(), ClientError> {
+        self.change_replica_with(ReplicaAction::Remove, region, ReplicaAction::GIVE_UP).await
+    }
+
+    /// Whether the replica in the client's region was removed, and rejects writes until [`Table::release_replica`].
+    pub async fn awaits_release(&self) -> Result<bool, ClientError> {
+        let replicas = self.settings().await?.1.feature_state.replicas;
+        Ok(replicas.is_some_and(|it| it.regions.awaits_release()))
+    }
+
+    /// Makes the removed replica in the client's region an ordinary table, and waits until it takes writes.
+    pub async fn release_replica(&self) -> Result<(), ClientError> {
+        self.change_replica_with(ReplicaAction::Remove, "", ReplicaAction::RELEASE).await?;
+        loop {
+            let state = self.settings().await?.1.feature_state;
+            if state.applied >= state.revision {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// If the client's region has removed a replica without draining it: the time after which that replica's writes may
@@ -138,9 +156,18 @@ impl Table {
     }
 
     async fn change_replica(&self, action: ReplicaAction, region: &str) -> Result<(), ClientError> {
+        self.change_replica_with(action, region, &[]).await
+    }
+
+    async fn change_replica_with(
+        &self,
+        action: ReplicaAction,
+        region: &str,
+        settings: &[u8],
+    ) -> Result<(), ClientError> {
         let table =
             ConfigureTarget::Replica { action, region, table: self.settings().await?.0.id.0 };
-        let request = ConfigureTableRequest { table, settings: &[], enforce_capacity: false };
+        let request = ConfigureTableRequest { table, settings, enforce_capacity: false };
         self.client().call_system(&request, self.deadline()).await.map(drop)
     }
 }

@@ -73,7 +73,7 @@ forebay_core::catches! {
     Bug::SkipUnsentBatch => by_seed(regions, 0, "differs"),
     Bug::VerifyPastWatermark => by_seed(regions, 0, "differs"),
     Bug::DetachUndrained => by_seed(departures, 0, "before its removal"),
-    Bug::WriteWhileLeaving => by_seed(departures, 0, "during its removal"),
+    Bug::WriteWhileLeaving => by_seed(departures, 0, "although it is removed"),
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
     Bug::KeepOnlyCheckpoint => by_seed(losses, 7, "which was on a disk"),

@@ -28,7 +28,33 @@ fn the_only_complete_replica_serves_until_another_is_filled() {
     assert_eq!((a.regions.is_leaving, a.drain_targets("a")), (true, Some(vec![2])));
     let (copy, region) = (a.regions.copy, "a".to_owned());
     a.change(&ReplicaChange::Detach { copy, region, lost_after_micros: None }, 4_000_000);
-    assert!(a.regions.is_detached() && !a.has_removal() && !a.regions.is_leaving);
+    assert!(a.regions.awaits_release() && !a.has_removal());
+}
+
+#[test]
+fn a_replica_that_learns_of_its_removal_rejects_writes_until_it_is_released() {
+    let (mut a, mut b) = upgraded();
+    b.change(&ReplicaChange::Filled, 3_000_000);
+    let (copy, region) = (a.regions.copy, "b".to_owned());
+    a.change(&ReplicaChange::Detach { copy, region, lost_after_micros: Some(0) }, 4_000_000);
+    assert!(!a.regions.is_leaving, "the replica that stays takes writes");
+
+    let mut state = FeatureState { replicas: Some(b), ..FeatureState::default() };
+    let mut rejects_after = |change: &ReplicaChange| {
+        state.change_replicas(2, change, 5_000_000)?;
+        Ok::<_, String>(state.replicas.as_ref().unwrap().regions.is_leaving)
+    };
+    let add = ReplicaChange::Add { own: "b".to_owned(), region: "c".to_owned() };
+    let routine = [
+        ReplicaChange::Merge(a.greeting()),
+        ReplicaChange::Drain("b".to_owned()),
+        ReplicaChange::Dispose { deletes: false },
+    ];
+    assert!(rejects_after(&ReplicaChange::Release).unwrap_err().contains("is not removed"));
+    assert!(routine.iter().all(|it| rejects_after(it) == Ok(true)));
+    assert!(rejects_after(&add).unwrap_err().contains("replicas release"));
+    assert_eq!(rejects_after(&ReplicaChange::Release), Ok(false));
+    assert!(routine.iter().chain([&add]).all(|it| rejects_after(it) == Ok(false)));
 }
 
 #[test]
@@ -103,8 +129,9 @@ fn the_last_replica_names_its_loss_unless_its_peer_has_waited_for_it() {
 /// The system group runs a request again when its change is chosen, until it changes nothing.
 #[test]
 fn no_request_of_an_operator_changes_anything_the_second_time() {
-    use ReplicaChange::{Add, Drain, Remove, Repair, ShareDefinition, Verify};
-    let mut changes = vec![Repair(Missing::Report), Repair(Missing::Restore), ShareDefinition];
+    use ReplicaChange::{Add, Drain, Release, Remove, Repair, ShareDefinition, Verify};
+    let mut changes =
+        vec![Repair(Missing::Report), Repair(Missing::Restore), ShareDefinition, Release];
     for name in ["a", "b", "c"] {
         let region = || name.to_owned();
         let add = Add { own: "a".to_owned(), region: region() };

@@ -139,15 +139,16 @@ impl Partition {
         Err(Refusal::conflict().retry_after(LOCK_RETRY_NANOS))
     }
 
-    /// Rejects a write if this region's replica of the global table is being removed. **Rule (region drain).** A
-    /// replica is removed only after its writes have reached the other regions, and a new write might never reach them.
+    /// Rejects a write if this region's replica of the global table is being removed (**Rule (region drain)**), or was
+    /// removed and is not released yet. A new write might never reach the other regions.
     pub(crate) fn check_not_leaving(&self) -> Result<(), Refusal> {
         if !self.changes.queue().is_some_and(Queue::is_leaving)
             || planted::has(Bug::WriteWhileLeaving)
         {
             return Ok(());
         }
-        let words = "this replica of the global table is being removed; write in another region";
+        let words = "this replica of the global table is being removed, or was removed; write in another region, or \
+                     make it an ordinary table with `forebay replicas release` after the removal";
         Err(Refusal::constant(ErrorCode::TableNotActive, words))
     }
 

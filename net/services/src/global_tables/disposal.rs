@@ -9,7 +9,7 @@ use super::{Remotes, greeting};
 use crate::runtime::catalog::Table;
 use crate::runtime::client::Client;
 
-/// The table rejects writes meanwhile, so a lost peer must not prolong the wait.
+/// A lost peer must not prolong the wait, because `forebay replicas remove` waits for the outcome.
 const WAIT_MICROS_MAX: u64 = 60_000_000;
 
 /// Whether to delete the table. None if that is not known yet.

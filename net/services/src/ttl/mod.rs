@@ -37,7 +37,8 @@ pub(crate) struct Sweeps<'a> {
 }
 
 fn urgency(partition: &Partition) -> Option<Urgency> {
-    partition.status.as_ref()?.sweep
+    // A replica that is removed from a global table rejects a sweep's deletes too.
+    partition.status.as_ref()?.sweep.filter(|_| partition.regions().is_none_or(|it| !it.is_leaving))
 }
 
 impl<'a> Sweeps<'a> {

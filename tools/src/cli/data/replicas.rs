@@ -22,16 +22,17 @@ const EXAMPLES: &str = "Examples:
   forebay replicas verify users       compare it with all other replicas now
   forebay replicas repair users       make replicas that differ equal
   forebay replicas remove users us --yes
+  forebay replicas release users      in `us`: let the removed replica take writes again
 
 `forebay admin regions` pairs the clusters first. `forebay top` shows each region's lag.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a wait says what it is waiting for.
 const NOTE_POLLS: u32 = 25;
-/// How often that note includes the hint about pairings.
+/// How often that note includes a hint.
 const HINT_POLLS: u32 = 6 * NOTE_POLLS;
 
-/// Add, list, verify, repair and remove a table's replicas in other regions
+/// Add, list, verify, repair, remove and release a table's replicas in other regions
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -85,18 +86,26 @@ enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Stop replicating with a region, which by default keeps its items as an ordinary table
+    /// Stop replicating with a region, which by default keeps its items
     ///
-    /// The replica rejects writes until its earlier ones have arrived in the other regions. A region that is
-    /// unreachable for 20 seconds is given up. The removal continues if you interrupt the command.
+    /// The command waits until the replica's writes have arrived in the other regions, also if a region is unreachable.
+    /// The removal continues if you interrupt it. The replica rejects writes until you release it.
     Remove {
         /// The table
         table: String,
-        /// The region, which may be lost
+        /// The region
         region: String,
+        /// The region is lost: give up the writes that it has not sent, if it is unreachable for 20 seconds
+        #[arg(long)]
+        lost: bool,
         /// Confirm the removal
         #[arg(long)]
         yes: bool,
+    },
+    /// Make this region's removed replica an ordinary table, which takes writes again
+    Release {
+        /// The table
+        table: String,
     },
 }
 
@@ -106,7 +115,8 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     | Command::Verify { table }
     | Command::Repair { table, .. }
     | Command::ShareSettings { table, .. }
-    | Command::Remove { table, .. }) = command;
+    | Command::Remove { table, .. }
+    | Command::Release { table }) = command;
     finish(async {
         let table = connection.connect().await?.table(table).await.map_err(failed)?;
         match command {
@@ -121,7 +131,10 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                 let replicas = table.replicas().await.map_err(failed)?;
                 console::print_json(&Vec::from_iter(replicas.iter().map(to_json)));
             }
-            Command::List { .. } => show(&table, &table.replicas().await.map_err(failed)?),
+            Command::List { .. } => {
+                show(&table, &table.replicas().await.map_err(failed)?);
+                note_pending_release(&table).await?;
+            }
             Command::Verify { .. } => {
                 // A request would join such a comparison, which may have read the table before the latest writes.
                 wait_for(&table, "finishing an earlier comparison with", is_comparing).await?;
@@ -151,8 +164,12 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                                stream that it lacks: add --yes to confirm";
                 return Err(Failure::new(Exit::NotAgreed, message));
             }
-            Command::Remove { region, yes: true, .. } => {
-                table.begin_replica_removal(region).await.map_err(failed)?;
+            Command::Remove { region, lost, yes: true, .. } => {
+                let begun = match lost {
+                    true => table.begin_lost_replica_removal(region).await,
+                    false => table.begin_replica_removal(region).await,
+                };
+                begun.map_err(failed)?;
                 let removal = async {
                     wait_for(&table, "draining", |it| it.region == *region && it.is_leaving)
                         .await?;
@@ -167,8 +184,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                     {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }
-                    // This only waits until a detached table takes writes again.
-                    table.remove_replica(region).await.map_err(failed)?;
+                    note_pending_release(&table).await?;
                     table.replica_loss(region).await.map_err(failed)
                 };
                 let loss = removal.await;
@@ -185,15 +201,27 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                     ));
                 }
             }
-            Command::Remove { region, .. } => {
+            Command::Remove { region, lost, .. } => {
+                let loss = if *lost { ", and those that it has not sent may be lost" } else { "" };
                 let message = format!(
-                    "if {region} is unreachable, writes that it has not sent yet would stay there: add --yes to confirm"
+                    "the replica in {region} would take no more writes{loss}: add --yes to confirm"
                 );
                 return Err(Failure::new(Exit::NotAgreed, message));
             }
+            Command::Release { .. } => table.release_replica().await.map_err(failed)?,
         }
         Ok(())
     })
+}
+
+async fn note_pending_release(table: &Table) -> Result<(), Failure> {
+    if table.awaits_release().await.map_err(failed)? {
+        console::note(&format!(
+            "this replica was removed, and rejects writes; delete the table, or run `forebay replicas release {}`",
+            table.name()
+        ));
+    }
+    Ok(())
 }
 
 async fn is_deleted(table: &Table) -> bool {
@@ -244,6 +272,13 @@ async fn wait_for(
                     replicas.iter().filter(|it| !it.is_local && it.region != pending.region);
                 let third_regions = Vec::from_iter(third.map(|it| it.region.as_str()));
                 details.extend(pairing_hint(table.name(), &pending.region, &third_regions));
+            }
+            if polls % HINT_POLLS == NOTE_POLLS && pending.is_leaving {
+                details.push(format!(
+                    "\nthe removal waits for unreachable regions; if one is lost for good, give up its unsent \
+                     writes with `forebay replicas remove {} REGION --lost --yes`",
+                    table.name()
+                ));
             }
             let details = details.concat();
             console::note(&format!(

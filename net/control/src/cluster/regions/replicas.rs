@@ -26,8 +26,6 @@ fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -
 
 /// Adjusts `state` after a change of a global table's replicas. `before` is the state before the change. If
 /// `may_delete` is set, and this region's replica was removed without losing any write, marks the table for deletion.
-/// **Rule (region drain).** A replica that is being removed rejects writes, so that none is lost with it. A table that
-/// awaits its deletion therefore goes on rejecting writes.
 fn settle_deletion(
     before: &FeatureState,
     change: &ReplicaChange,
@@ -35,14 +33,8 @@ fn settle_deletion(
     may_delete: bool,
 ) {
     let Some((old, new)) = before.replicas.as_ref().zip(state.replicas.as_mut()) else { return };
-    if new.awaits_deletion() {
-        // The table awaits its deletion, so undo the change. Otherwise even a routine change, such as merging another
-        // region's `Greeting`, would clear `is_leaving` of the removed replica, and the table would accept writes
-        // again.
-        state.clone_from(before);
-    } else if may_delete && leaves_without_loss(old, change, new) {
+    if may_delete && leaves_without_loss(old, change, new) {
         new.safeguards.get_or_insert_default().awaits_deletion = true;
-        new.regions.is_leaving = true;
     }
 }
 
@@ -210,9 +202,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_replica_rejects_writes_until_its_table_is_kept() {
+    fn a_removed_replica_that_is_kept_instead_of_deleted_rejects_writes_until_its_release() {
         let add = ReplicaChange::Add { own: "a".to_owned(), region: "b".to_owned() };
-        for keep in [ReplicaChange::Dispose { deletes: false }, add.clone()] {
+        for keep in [ReplicaChange::Dispose { deletes: false }, ReplicaChange::Release] {
             let mut state = FeatureState::default();
             let mut apply = |change: &ReplicaChange| {
                 let before = state.clone();
@@ -231,8 +223,9 @@ mod tests {
             });
             assert!(waiting.0.awaits_deletion() && waiting.0.regions.is_leaving);
             assert_eq!(apply(&greet), waiting);
-            let (kept, revision) = apply(&keep);
-            assert!(!kept.awaits_deletion() && !kept.regions.is_leaving && revision > waiting.1);
+            let kept = apply(&keep).0;
+            assert!(!kept.awaits_deletion());
+            assert_eq!(kept.regions.is_leaving, keep != ReplicaChange::Release);
         }
     }
 }

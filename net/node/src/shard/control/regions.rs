@@ -50,10 +50,12 @@ pub(super) fn replica_change(
         ArchivedReplicaAction::Add => {
             ReplicaChange::Add { own: lead.credentials.name_for(&region)?.to_owned(), region }
         }
-        ArchivedReplicaAction::Remove if settings == ReplicaAction::NEVER_GIVE_UP => {
-            ReplicaChange::Drain(region)
-        }
-        ArchivedReplicaAction::Remove => ReplicaChange::Remove(region),
+        // **Rule (giving up data takes its own flag).**
+        ArchivedReplicaAction::Remove => match settings {
+            ReplicaAction::GIVE_UP => ReplicaChange::Remove(region),
+            ReplicaAction::RELEASE => ReplicaChange::Release,
+            _ => ReplicaChange::Drain(region),
+        },
         ArchivedReplicaAction::Verify => ReplicaChange::Verify(region),
         ArchivedReplicaAction::Repair => ReplicaChange::Repair(match region.as_str() {
             "" => Missing::Report,

@@ -1,9 +1,9 @@
 //! Removes a healthy region while it lags, or the table's home while the others are being filled
 //! (**Rule (region drain)**).
 //!
-//! A client of that region writes each key once. Its *ledger* has the writes that were acknowledged while the table
-//! was still described as a replica. The other regions must end with all of them. No write may be acknowledged
-//! once the description says that all partitions reject them.
+//! A client of that region writes each key once. Its *ledger* has the writes that were acknowledged in that region.
+//! The other regions must end with all of them. No write may be acknowledged once the description says that all
+//! partitions reject them, not even after the removal.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -90,12 +90,9 @@ impl Operator {
             };
             let state = settings.feature_state;
             let regions = state.replicas.map(|it| it.regions);
-            if regions.as_ref().is_some_and(|it| it.is_detached()) {
-                return;
-            }
             if rejects && acknowledged.is_some() {
                 let problem =
-                    format!("{} takes a write during its removal", NAMES[self.site.region]);
+                    format!("{} takes a write although it is removed", NAMES[self.site.region]);
                 self.globe().failure.get_or_insert(problem);
             }
             rejects = regions.is_some_and(|it| it.is_leaving) && state.applied == state.revision;

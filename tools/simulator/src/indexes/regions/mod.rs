@@ -122,7 +122,7 @@ impl Site {
 
     pub(super) fn applied(&self, entry: &ChosenEntry) -> bool {
         let globe = &mut *self.globe.borrow_mut();
-        // If it learns of its removal, it goes on as an ordinary table.
+        // Until it learns of its removal, it takes writes that reach no other region.
         if globe.lost == Some(self.region) || self.user.is_some() {
             return false;
         }

@@ -131,10 +131,15 @@ impl Operator {
     }
 
     pub(super) async fn change_replica(&self, action: ReplicaAction, region: usize) {
+        // A removal that waits is a `Departure`.
+        let settings = if action == ReplicaAction::Remove { ReplicaAction::GIVE_UP } else { &[] };
         let change = async || {
             let table = self.auditor.describe(TABLE).await?.0.id.0;
-            self.configure(ConfigureTarget::Replica { action, region: NAMES[region], table }, &[])
-                .await
+            self.configure(
+                ConfigureTarget::Replica { action, region: NAMES[region], table },
+                settings,
+            )
+            .await
         };
         self.until("a change of the replicas", change).await;
     }

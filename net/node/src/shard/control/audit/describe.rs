@@ -11,7 +11,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedCatalogRequest, ArchivedChangeRequest,
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedCreateTableRequest,
-    ArchivedDeleteTableRequest, ArchivedReplicaAction, Kind,
+    ArchivedDeleteTableRequest, ArchivedReplicaAction, Kind, ReplicaAction,
 };
 use forebay_core::plural::counted;
 use forebay_core::table::{TableRecord, TableSettings, TableStatus};
@@ -184,7 +184,11 @@ impl Names<'_> {
             ArchivedConfigureTarget::Replica { action, region, table } => {
                 let action = match action {
                     ArchivedReplicaAction::Add => "AddReplica",
-                    ArchivedReplicaAction::Remove => "RemoveReplica",
+                    ArchivedReplicaAction::Remove => match &request.settings[..] {
+                        ReplicaAction::GIVE_UP => "RemoveLostReplica",
+                        ReplicaAction::RELEASE => "ReleaseReplica",
+                        _ => "RemoveReplica",
+                    },
                     ArchivedReplicaAction::Verify => "VerifyReplica",
                     ArchivedReplicaAction::Repair => "RepairReplicas",
                     ArchivedReplicaAction::ShareDefinition => "ShareDefinition",
