@@ -294,3 +294,26 @@ fn a_region_expires_nothing_by_a_ttl_that_was_disabled_in_its_absence() {
     }
     assert_eq!(items(&us).lines().count(), 2);
 }
+
+#[test]
+fn a_region_with_fast_clocks_expires_nothing_early_and_status_names_the_skew() {
+    let Some(dir) = scratch() else { return };
+    let mut fast = Node::dev_command(&dir.path().join("us"), &["--routers", "0"]);
+    fast.env("FOREBAY_CLOCK_OFFSET_MILLIS", "86400000");
+    let (eu, us) = (start(dir.path(), "eu"), Node::spawn(fast));
+    make_global(&eu, &us);
+    well(&us, "ttl things expires");
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let put = |id: u64, expires: u64| {
+        well(&us, &format!(r#"put things {{"id":{id},"expires":{expires}}}"#))
+    };
+    put(1, now + 3_600);
+    for _ in 0..3 {
+        put(2, now - 60);
+        wait_for("a sweep", || !items(&us).contains(&(now - 60).to_string()));
+    }
+    assert_eq!(items(&us).lines().count(), 2);
+    for (node, words) in [(&eu, "ahead of this cluster's"), (&us, "behind this cluster's")] {
+        wait_for("named", || well(node, "status").contains(words));
+    }
+}

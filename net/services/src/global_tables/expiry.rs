@@ -1,7 +1,8 @@
-//! Pauses a replica's TTL unless its peers confirm it (**Rule (definition)**).
+//! Pauses a replica's TTL unless its peers confirm it (**Rule (definition)**), and limits it to the earliest of the
+//! regions' clocks (**Rule (earliest clock)**).
 //!
 //! An expiry deletes the item in all regions. A region that was down, cut off or put back from a copy may not know yet
-//! that the TTL was disabled in another one.
+//! that the TTL was disabled in another one. Nor can a region tell by itself that all its clocks are fast.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,12 +19,23 @@ use crate::runtime::cluster::Partition;
 #[derive(Default)]
 pub(crate) struct TtlChecks {
     remotes: Remotes,
-    /// By table: when its last check began, if all peers have confirmed it.
-    confirmed: RefCell<BTreeMap<u64, Duration>>,
+    /// By table: its last check, if all peers have confirmed it.
+    confirmed: RefCell<BTreeMap<u64, Check>>,
+}
+
+#[derive(Clone, Copy)]
+struct Check {
+    began: Duration,
+    /// The earliest time in the peers' responses.
+    earliest_micros: u64,
 }
 
 fn ttl(partition: &Partition) -> Option<&String> {
     partition.base()?.ttl_attribute.as_ref()
+}
+
+fn is_global(partition: &Partition) -> bool {
+    partition.regions().is_some_and(|it| it.has_peers())
 }
 
 fn is_shared(partition: &Partition) -> bool {
@@ -33,7 +45,7 @@ fn is_shared(partition: &Partition) -> bool {
 impl TtlChecks {
     /// Whether the partition's items expire only after a check.
     pub(crate) fn is_needed(partition: &Partition) -> bool {
-        ttl(partition).is_some() && is_shared(partition)
+        ttl(partition).is_some() && is_global(partition)
     }
 
     /// The table is no longer checked, so its last confirmation does not count any more.
@@ -41,24 +53,27 @@ impl TtlChecks {
         self.confirmed.borrow_mut().remove(&table);
     }
 
-    /// Compares the TTL of a partition's table with that of each peer.
+    /// Compares the TTL of a partition's table with that of each peer, and reads the peers' clocks.
     pub(crate) async fn check(&self, local: &Client, own: &Partition) {
         let table = own.table;
         let Some(regions) = own.regions() else { return };
         let (own_ttl, began) = (ttl(own), local.runtime.elapsed());
         let peers = regions.peers().filter_map(|(region, it)| Some((region, it.table?)));
         let checks = peers.map(|(region, peer)| async move {
-            let Ok(remote) = self.remotes.get(local, region) else { return false };
+            let remote = self.remotes.get(local, region).ok()?;
             // Every response has the partition's configuration.
             let empty =
                 |_: &Partition| global(GlobalRequest::Replicate { peer: table, rows: Vec::new() });
-            let sent = remote.send((peer, &[][..]), empty).await;
-            sent.is_ok_and(|(_, its)| !is_shared(&its) || ttl(&its) == own_ttl)
+            let (reply, its) = remote.send((peer, &[][..]), empty).await.ok()?;
+            (!is_shared(own) || !is_shared(&its) || ttl(&its) == own_ttl)
+                .then_some(reply.now_micros)
         });
-        if join_all(checks).await.contains(&false) {
-            self.confirmed.borrow_mut().remove(&table);
-        } else {
-            self.confirmed.borrow_mut().insert(table, began);
+        // A missing confirmation is less than any time.
+        match join_all(checks).await.into_iter().min().unwrap_or(Some(u64::MAX)) {
+            Some(earliest_micros) => {
+                self.confirmed.borrow_mut().insert(table, Check { began, earliest_micros });
+            }
+            None => self.forget(table),
         }
     }
 
@@ -69,10 +84,12 @@ impl TtlChecks {
         now: Duration,
         now_micros: u64,
     ) -> u64 {
-        if !is_shared(partition) {
+        if !is_global(partition) {
             return now_micros;
         }
-        let age = self.confirmed.borrow().get(&partition.table).map(|it| now.saturating_sub(*it));
-        age.map_or(0, |it| now_micros.saturating_sub(it.as_micros() as u64))
+        self.confirmed.borrow().get(&partition.table).map_or(0, |check| {
+            let age_micros = now.saturating_sub(check.began).as_micros() as u64;
+            now_micros.saturating_sub(age_micros).min(check.earliest_micros)
+        })
     }
 }

@@ -9,11 +9,13 @@
 //! | `round` | what one round of the overseer has found, and what follows from it |
 //! | `drain` | decides when a replica that is being removed can go |
 //! | `disposal` | deletes the table of a removed replica, in a region that is set to do so |
-//! | `expiry` | on every node: pauses a shared TTL unless the peers confirm it |
+//! | `expiry` | on every node: limits a TTL to what the peers' settings and clocks confirm |
+//! | `clocks` | on every node: reports a region whose clocks differ |
 //! | `verify` | compares two replicas while both change |
 //! | `prune` | deletes the items whose deletes a replica has lost |
 //! | `contacts` | keeps a copy of a region from sending to the original's peers |
 
+pub(crate) mod clocks;
 mod contacts;
 pub(crate) mod copies;
 mod disposal;

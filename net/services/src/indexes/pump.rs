@@ -23,7 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use super::backfill;
 use super::delivery::{Deliveries, Tally};
 use super::verify::WithIndex;
-use crate::global_tables::{PeerStats, Remotes, Shipper, Task, add_stats, copies};
+use crate::global_tables::{PeerStats, Remotes, Shipper, Task, add_stats, clocks, copies};
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, RETRY_PAUSE};
 use crate::runtime::cluster::{Partition, Transport};
@@ -78,6 +78,8 @@ pub struct PumpStats {
     pub tables: Vec<TableStats>,
     /// A current failure, if there is one.
     pub last_error: Option<String>,
+    /// For each other region whose clocks differ from this cluster's, a message for the operator.
+    pub clock_problems: BTreeMap<String, String>,
 }
 
 /// One table in [`PumpStats`]. The counters restart from zero if, for a while, the node has led none of the table's
@@ -136,9 +138,9 @@ impl Pump {
             verification::ranges::run(client, led, WithIndex),
             verification::ranges::run(client, led, Remotes::default()),
         );
-        let copies = copies::run(client, led, &self.shipper);
+        let regions = join(copies::run(client, led, &self.shipper), clocks::run(client, led));
         let sweeps = Sweeps::new(client, led, self.options.ttl_pause);
-        join5(own, backfills, verifications, copies, sweeps.run()).await;
+        join5(own, backfills, verifications, regions, sweeps.run()).await;
     }
 
     /// The current statistics.
@@ -152,7 +154,8 @@ impl Pump {
         // show as that region's lag instead.
         let error = self.errors.borrow().values().chain(tally.errors.values()).next().cloned();
         let error = error.or_else(|| self.client.scheduler.failure());
-        PumpStats { tables: tables.borrow().clone(), last_error: error }
+        let clock_problems = self.led.clock_problems.borrow().clone();
+        PumpStats { tables: tables.borrow().clone(), last_error: error, clock_problems }
     }
 
     fn table_stats(&self, tally: &Tally) -> Vec<TableStats> {

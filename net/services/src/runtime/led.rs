@@ -67,6 +67,8 @@ pub(crate) struct Led {
     inboxes: RefCell<Vec<Weak<Inbox>>>,
     /// By table name.
     pub(crate) expired_items: RefCell<BTreeMap<String, u64>>,
+    /// By region: how its clocks differ from this cluster's, for people.
+    pub(crate) clock_problems: RefCell<BTreeMap<String, String>>,
 }
 
 impl Led {

@@ -44,6 +44,9 @@ fn role(text: &mut String, status: &Value) {
     let (health, name) = (&status["health"], plain(&status["role"]));
     let reason = health["reason"].as_str().map(|reason| format!(": {reason}"));
     let _ = writeln!(text, "{name:<9} {}{}", plain(&health["state"]), reason.unwrap_or_default());
+    for problem in rows(&status["clock_problems"]) {
+        let _ = writeln!(text, "CLOCK     {}", plain(problem));
+    }
     let mut line = |title: &str, value: &Value| {
         if !value.is_null() {
             let _ = writeln!(text, "  {title:<13} {}", plain(value));

@@ -38,6 +38,7 @@ impl Report {
         for State { pump, recovery, .. } in threads.values() {
             sum.recovery.committed += recovery.committed;
             sum.recovery.aborted += recovery.aborted;
+            sum.pump.clock_problems.extend(pump.clock_problems.clone());
             for table in &pump.tables {
                 tables
                     .entry(&table.name)
@@ -107,12 +108,16 @@ impl RoleSource for Report {
     fn status(&self) -> serde_json::Value {
         let (health, state) = (self.health(), self.state());
         let tables = || state.pump.tables.iter();
-        json!({
+        let mut status = json!({
             "role": self.role(),
             "health": health,
             "lag_milliseconds": tables().map(|it| it.lag_micros / 1000).max().unwrap_or(0),
             "backlog_bytes": tables().map(|it| it.backlog_bytes).sum::<u64>(),
-        })
+        });
+        if !state.pump.clock_problems.is_empty() {
+            status["clock_problems"] = state.pump.clock_problems.values().cloned().collect();
+        }
+        status
     }
 
     fn metrics(&self) -> Vec<Family> {
