@@ -74,6 +74,11 @@ impl Tally {
         }
     }
 
+    /// Once a write has taken effect, only an unknown outcome fails the batch. Other failed writes are unprocessed.
+    pub(super) fn defer_refusal(&mut self) {
+        self.fatal.take_if(|it| self.has_success && it.exception != Exception::InternalServerError);
+    }
+
     /// Whether all replies have arrived. A batch of which nothing was processed is an error.
     pub(super) fn is_complete(&mut self) -> Result<bool> {
         if self.outstanding > 0 {

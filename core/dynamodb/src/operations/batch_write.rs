@@ -1,6 +1,7 @@
 //! BatchWriteItem. Every write is validated before any is sent, against the table's keys and those of its indexes.
 //!
 //! If the router does not know a new index yet, the leader rejects a write with an invalid key, and the others stand.
+//! Status 400 would deny their effect, so the rejected write is unprocessed instead, and fails when it is sent again.
 
 use forebay_core::item::ItemRef;
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
@@ -152,6 +153,7 @@ impl BatchWrite {
             }
             Err(error) => self.tally.failed(error),
         }
+        self.tally.defer_refusal();
         self.tally.is_complete()
     }
 

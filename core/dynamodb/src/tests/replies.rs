@@ -150,9 +150,20 @@ fn only_writes_without_effect_are_unprocessed() {
     };
     let (throttled, lost) =
         (|| overloaded(write_throttle()), || error(ErrorCode::LeadershipLost, ""));
-    for rejection in
-        [throttled(), error(ErrorCode::NotLeader, ""), error(ErrorCode::UnknownTable, "")]
-    {
+    // The leader knows an index that the router does not know yet.
+    let invalid = || error(ErrorCode::InvalidItem, "Type mismatch for Index Key");
+    assert_eq!(
+        run(invalid(), written()).response(),
+        (200, json!({ "UnprocessedItems": { "things": [writes[0]] } }))
+    );
+    assert_eq!(run(invalid(), throttled()).error().1, "ValidationException");
+    for rejection in [
+        throttled(),
+        invalid(),
+        error(ErrorCode::TableNotActive, ""),
+        error(ErrorCode::NotLeader, ""),
+        error(ErrorCode::UnknownTable, ""),
+    ] {
         assert_eq!(
             run(written(), rejection).response(),
             (200, json!({ "UnprocessedItems": { "things": [writes[1]] } }))
