@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
-    AnswerState, ArchivedErrorReply, ArchivedLookupReply, ErrorCode, ErrorReply, Kind,
-    LookupRequest, Message, Question, RouteAnswer,
+    AnswerState, ArchivedErrorReply, ArchivedLookupReply, ErrorCode, Kind, LookupRequest, Message,
+    Question, RouteAnswer,
 };
 use forebay_core::routing::PartitionRecord;
 use forebay_net::client::Table;
@@ -252,31 +252,6 @@ fn fake_node(answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> SocketAddr {
         }
     });
     at
-}
-
-#[test]
-fn a_node_of_a_version_that_cannot_tell_is_named_and_not_left_out() {
-    let Some(_dir) = scratch() else { return };
-    // As the first released version answers what it does not know.
-    let old = fake_node(|bytes| {
-        let (mut inbox, mut out) = (Inbox::default(), SendBuf::new());
-        let refused = inbox.receive(bytes, |frame| {
-            let code = ErrorCode::UnknownKind as u16;
-            let message = "16 is not a kind of request";
-            let reply = ErrorReply { code, retry_after_micros: 0, message, item: None };
-            frame::append(&mut out, frame.correlation, &reply);
-        });
-        refused.expect("whole frames");
-        out.to_vec()
-    });
-    let server = start(&[old]);
-    let http = server.http_addr().unwrap();
-    wait_for("named", || get(http, "/health").body.contains(&format!("{old} runs a release")));
-    // Also when it has been silent for longer than a dead node is waited for.
-    std::thread::sleep(std::time::Duration::from_millis(3500));
-    assert!(!server.is_ready());
-    assert!(get(http, "/health").body.contains("upgrade the node"));
-    server.stop().unwrap();
 }
 
 /// How a server refuses a message.

@@ -73,7 +73,6 @@ const UNSAFE: [(&str, &str); 19] = [
 
 /// The files that seem to read the text of an error, and why they may.
 const READS_TEXT: &[(&str, &str)] = &[
-    ("net/server/src/address.rs", "serde passes a configuration's errors on only as text"),
     ("bench/src/fleet/ports.rs", "the output of any store's process"),
     ("bench/src/generator/slots.rs", "any store's error for a full disk"),
     ("core/dynamodb/src/auth/explain.rs", "the name of an action, not an error"),

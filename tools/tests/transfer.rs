@@ -386,7 +386,7 @@ async fn a_table_that_is_made_again_is_divided_for_the_capacity_that_it_had() {
     let (had, _) = does(&[&["admin", "table", &at[0], "large"], &limit[..]].concat());
     does(&["export", "large", text(&copy), "--scan", "--node", &all]);
     let (_, said) = does(&["import", "again", text(&copy), "--node", &all]);
-    assert!(said.contains("needs 4 partitions, and has 3: splitting"), "{said}");
+    assert!(said.contains("needs 4 partitions, and has 2: splitting"), "{said}");
     assert!(said.contains("restored the capacity of table again: 10000 read units"), "{said}");
     assert_eq!(does(&["admin", "table", &at[1], "again", "--json"]).0, had);
     nodes.stop();

@@ -318,14 +318,6 @@ impl Store {
         self.config.log.shard
     }
 
-    /// Lets the store write the formats of the oldest cluster version that this binary supports. The data directory
-    /// must be marked with that version first, so that no older binary opens it.
-    pub fn allow_current_formats(&mut self) {
-        self.holes.allow(true);
-        self.checkpointer.allow_background_freeing();
-        self.pages.allow_version_4();
-    }
-
     /// Whether this is the shard's first start, which implies that none of its members has made a Paxos promise before.
     #[must_use]
     pub fn is_new(&self) -> bool {

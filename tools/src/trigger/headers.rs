@@ -21,7 +21,8 @@ pub(super) fn parse(line: &str) -> Result<Header, &'static str> {
 /// Reads one header from each line, except for empty lines and comments.
 pub(super) fn read(path: &Path) -> Result<HeaderMap, String> {
     let in_file = |problem: String| format!("--header-file {}: {problem}", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| in_file(error.to_string()))?;
+    let text =
+        crate::common::read_text(path).map_err(|it| format!("--header-file {}", it.message))?;
     let mut headers = HeaderMap::new();
     for (line, number) in text.lines().map(str::trim).zip(1..) {
         if !line.is_empty() && !line.starts_with('#') {

@@ -23,9 +23,8 @@
 //! **A shard that is silent for 3 s** does not keep a server from being complete. By then the shard's groups usually
 //! have no leader, or have new leaders that report them. The silent shard may still lead its groups if the leader lease
 //! is longer than 3 s, or if the shard is cut off only from this server. In that case the shard's earlier reports stay
-//! valid, and routers get the routes that this server lacks from a second server. There are two exceptions. A server
-//! that reaches no shard at all is not complete. And a node whose binary is too old to report its partitions keeps the
-//! server incomplete, because no other node reports the groups that the old node leads.
+//! valid, and routers get the routes that this server lacks from a second server. But a server that reaches no
+//! shard at all is not complete.
 //!
 //! # Access keys
 //! Once a router has asked for the access keys of the DynamoDB API, the MemDS server polls the system group's leader

@@ -34,8 +34,6 @@ const MISSING_NANOS: u64 = 3 * Nanos::PER_SECOND;
 const REPLACED_NANOS: u64 = MISSING_NANOS + 2 * Nanos::PER_SECOND;
 /// The first and the longest reconnect delay. It doubles after each failure.
 const REST_NANOS: (u64, u64) = (20 * Nanos::PER_MILLI, Nanos::PER_SECOND);
-/// The poll interval for a node whose binary is too old. An upgrade closes the connection anyway.
-const TOO_OLD_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The cluster id that a standalone node reports.
 const ALONE: [u8; 16] = [0; 16];
 /// The number of polls that can be in flight to one shard. A poll's index is its correlation id.
@@ -66,9 +64,6 @@ pub(crate) enum Trouble {
     /// It accepts connections, but does not respond.
     #[error("does not respond")]
     Silent,
-    /// Upgrade the node.
-    #[error("runs a release that does not report its partitions: upgrade the node")]
-    TooOld,
     /// It is shutting down, or cannot serve.
     #[error("refuses: {0}")]
     Refuses(String),
@@ -410,16 +405,9 @@ impl Sources {
         now: Nanos,
     ) {
         let code = ErrorCode::from_wire(error.code.to_native());
-        let (trouble, pause_nanos) = match code {
-            Some(ErrorCode::UnknownKind | ErrorCode::UnsupportedVersion) => {
-                (Trouble::TooOld, TOO_OLD_NANOS)
-            }
-            _ => {
-                let wanted = error.retry_after_micros.to_native().saturating_mul(Nanos::PER_MICRO);
-                let trouble = Trouble::Refuses(error.message.get().to_owned());
-                (trouble, wanted.clamp(pause_nanos.0, pause_nanos.1))
-            }
-        };
+        let wanted = error.retry_after_micros.to_native().saturating_mul(Nanos::PER_MICRO);
+        let pause_nanos = wanted.clamp(pause_nanos.0, pause_nanos.1);
+        let trouble = Trouble::Refuses(error.message.get().to_owned());
         // A shutdown needs no operator.
         if code != Some(ErrorCode::ShuttingDown) {
             self.say(at, &trouble);
@@ -484,7 +472,7 @@ impl Sources {
 impl Source {
     /// Whether the shard has been silent for so long that its reports are not waited for.
     pub(crate) fn is_missing(&self, now: Nanos) -> bool {
-        self.trouble != Some(Trouble::TooOld) && now.since(self.heard_at) >= MISSING_NANOS
+        now.since(self.heard_at) >= MISSING_NANOS
     }
 
     fn is_silent(&self, now: Nanos) -> bool {

@@ -152,7 +152,7 @@ impl Control {
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let is_news = replication.topology().is_none_or(|known| **known != *topology);
-        groups.store.allow_current_formats();
+        crate::shard::groups::allow_current_formats(&mut groups.store);
         if let Some(address) = topology.native(replication.me().peer) {
             groups.tables.publish_at(address);
         }

@@ -75,11 +75,19 @@ pub(super) struct Groups {
     pub(super) now: Nanos,
 }
 
+/// Lets the store write the formats of the oldest cluster version that this binary supports. The data directory must be
+/// marked with that version first, so that no older binary opens it.
+pub(super) fn allow_current_formats(store: &mut Store) {
+    store.holes.allow(true);
+    store.checkpointer.allow_background_freeing();
+    store.pages.allow_version_4();
+}
+
 impl Groups {
     pub(super) fn new(context: ShardContext, mut store: Store, now: Nanos) -> Groups {
         let replication = context.cluster.is_none().then(|| {
             store.groups.set_standalone();
-            store.allow_current_formats();
+            allow_current_formats(&mut store);
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });

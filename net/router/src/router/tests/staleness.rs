@@ -9,7 +9,8 @@ use forebay_core::message::{
 };
 
 use super::http::post;
-use super::world::{MILLI, World, say};
+use super::reply::say;
+use super::world::{MILLI, World};
 use crate::frame::{self, Frame, SendBuf};
 
 /// The node in the router's zone.

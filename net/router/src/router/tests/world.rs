@@ -9,7 +9,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
-use forebay_core::admission::Units;
 use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::{Item, ItemRef, Value, ValueRef};
@@ -29,7 +28,7 @@ use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus, split_ev
 use forebay_dynamodb::auth::AccessAnswer;
 
 use super::super::*;
-use super::reply::Reply;
+use super::reply::{Reply, say, say_consumed};
 use crate::admin::{AdminAnswer, KeyList};
 use crate::frame::{self, Frame, FrameSerializer, Inbox, SIGN_OF_LIFE};
 
@@ -592,12 +591,8 @@ impl World {
         match identity.map(Affiliation::Cluster) {
             Some(affiliation) => {
                 let envelope = Envelope { accepts_offer: true, ..Envelope::EMPTY };
-                frame::append_with(
-                    out,
-                    SIGN_OF_LIFE,
-                    &envelope,
-                    &IdentityReply { node, affiliation },
-                )
+                let reply = IdentityReply { node, affiliation };
+                frame::append_with(out, SIGN_OF_LIFE, &envelope, &reply)
             }
             None => frame::append(out, SIGN_OF_LIFE, &node),
         }
@@ -778,25 +773,6 @@ pub(super) fn put_request(item: &[u8]) -> PutRequest<'_> {
 /// An item that names the write that it was stored by.
 pub(super) fn item(key: &str, id: u64) -> Item {
     Item::new().with("k", key).with("id", id)
-}
-
-/// Answers a batch; each of its items costs half a unit.
-fn say_consumed<M>(
-    out: &mut SendBuf,
-    (asked, envelope): (&Frame<'_>, &Envelope<'_>),
-    reply: &M,
-    items: usize,
-) where
-    M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-{
-    let consumed = (envelope.report == Report::Table).then_some(Units { halves: items as u64 });
-    frame::append_with(out, asked.correlation, &Envelope { consumed, ..Envelope::EMPTY }, reply);
-}
-
-pub(super) fn say(out: &mut SendBuf, correlation: u64, code: ErrorCode) {
-    let message = "said by a shard";
-    let reply = ErrorReply { code: code as u16, retry_after_micros: 0, message, item: None };
-    frame::append(out, correlation, &reply);
 }
 
 /// A record of members on these nodes.
