@@ -22,7 +22,7 @@ struct Seen {
     /// Each recovery begins a new era.
     era: u64,
     slot: Slot,
-    spans_zones: bool,
+    configuration: Configuration,
 }
 
 fn spans_zones(configuration: &Configuration) -> bool {
@@ -38,21 +38,25 @@ impl TwoZones {
         let mut led = replication.members.statuses().filter_map(|it| replication.lead(it.ordinal));
         led.find_map(|(group, ballot, at)| {
             let (era, slot) = (ballot.era(), at.slot);
-            let old = self.0.get(&group).copied();
+            // A recovery can create the system group anew, with new members, and in an era that it has had before.
+            let is_same_group = |old: &Seen| {
+                let mut members = at.configuration.members().iter();
+                old.era != era || members.any(|it| old.configuration.find(it.id).is_some())
+            };
+            let old = self.0.get(&group).copied().filter(is_same_group);
             if old.is_some_and(|old| (old.era, old.slot) >= (era, slot)) {
                 return None;
             }
-            let spans_zones = spans_zones(&at.configuration);
-            self.0.insert(group, Seen { era, slot, spans_zones });
+            self.0.insert(group, Seen { era, slot, configuration: at.configuration });
             // The leader can learn of a node's new zone from the membership, before its node list has it.
             let has_kept_zone = |member: &Member| {
                 let listed = topology.nodes.get(place_of(member.peer));
                 listed.is_none_or(|it| it.first_az.is_none() && it.az == member.az.0)
             };
-            let is_bound = old.is_some_and(|old| old.spans_zones && old.era == era)
+            let is_bound = old.is_some_and(|old| spans_zones(&old.configuration) && old.era == era)
                 && topology.azs() >= 3
                 && at.configuration.members().iter().all(has_kept_zone);
-            (is_bound && !spans_zones)
+            (is_bound && !spans_zones(&at.configuration))
                 .then(|| format!("group {group} can acknowledge a write in one zone: {at:?}"))
         })
     }
