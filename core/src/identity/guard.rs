@@ -120,7 +120,8 @@ impl Guard {
         let is_eligible = self.is_eligible(shown);
         match (&mut self.current, shown) {
             (Cluster(known), Cluster(other)) if known.id == other.id => {
-                if known.predecessors.is_empty() {
+                let lacks_lineage = known.predecessors.is_empty();
+                if lacks_lineage {
                     (known.alias, known.predecessors) = (other.alias, other.predecessors.clone());
                 }
             }

@@ -23,7 +23,6 @@
 //! - Leader and router each measure a duration on their own monotonic clock. The router compares them when the response
 //!   has arrived, so a delayed message can only make the proof fail.
 //! - A forced recovery restores items without their ids. It begins a new era, and terms of two eras prove nothing.
-//! The router then sends the write without one, and never repeats it.
 //!
 //! **Rule (lookup first).** Until a leader has looked up a retried write, every failure of it is an unknown outcome. The
 //! lookup passes no throttle, lock or condition, and it sees the entries in flight. That leader refuses the write's

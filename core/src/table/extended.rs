@@ -1,5 +1,5 @@
-//! Further table settings: on-demand maxima, warm throughput, and the KMS key that `dev` describes. Version 14 adds the
-//! stream's retention, and version 15 the recovery period.
+//! Further table settings: on-demand maxima, warm throughput, the stream's retention, the recovery period, and the KMS
+//! key that `dev` describes.
 //!
 //! They are one JSON attribute of the [settings](TableSettings). Released clients omit it when they rewrite those, so
 //! the system group keeps the stored one unless a request has its own.

@@ -45,7 +45,7 @@ pub(crate) struct ZoneFacts {
     /// a cluster that once had three zones.
     pub(crate) spreads: bool,
     /// Whether two voters of a group may share a zone when fewer than three zones are usable. Both the setting
-    /// `share_zones` and the cluster version must allow that.
+    /// `share_zones` must allow that.
     pub(crate) may_share: bool,
     /// The indexes of the nodes that have been unusable for longer than the delay before their replicas are rebuilt
     /// (`rebuild_after_seconds`).

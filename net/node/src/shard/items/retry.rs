@@ -55,8 +55,7 @@ impl Items {
 
     /// Whether the write can be executed without a search for an earlier attempt, which is the usual case. The write
     /// must be a first attempt, and no retry of it may have arrived before it. Its stamp (the id and leader term that
-    /// the router has attached) must name the leader's current term. The active cluster version must also support write
-    /// ids.
+    /// the router has attached) must name the leader's current term.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
         let lacks =
