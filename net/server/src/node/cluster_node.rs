@@ -273,6 +273,8 @@ pub fn check_version(config: &NodeConfig) -> Result<(), Failure> {
     let Some(version) = directory.and_then(|(path, ..)| outdated_version(&path)) else {
         return Ok(());
     };
+    // An upgrade is the wrong advice for a node that must stay stopped.
+    check_superseded(config)?;
     let message = format!(
         "this node last ran at cluster version {version}, and this release needs version {}; nothing was changed. \
          For a rolling upgrade, first upgrade all nodes to release 0.5.0, and run `forebay admin finish-upgrade`. \
