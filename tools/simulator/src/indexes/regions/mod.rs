@@ -126,7 +126,7 @@ impl Site {
         if globe.lost == Some(self.region) || self.user.is_some() {
             return false;
         }
-        globe.model.applied(self.region, entry).unwrap_or_else(|problem| {
+        globe.model.applied(self.region, globe.lost, entry).unwrap_or_else(|problem| {
             globe.failure.get_or_insert(problem);
             true
         })

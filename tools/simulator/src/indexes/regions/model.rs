@@ -43,16 +43,31 @@ pub(crate) fn describe(entry: &ChosenEntry) -> String {
 }
 
 impl Model {
-    /// Returns whether the entry is a new write of the table.
-    pub(super) fn applied(&mut self, region: usize, entry: &ChosenEntry) -> Result<bool, String> {
+    /// Whether `lost` is the only other region that has had a write, because the third has yet to be added.
+    fn is_alone(&self, region: usize, lost: Option<usize>) -> bool {
+        let third = lost.map(|lost| (0..NAMES.len()).sum::<usize>() - region - lost);
+        third.is_some_and(|third| self.0.values().all(|it| it[third].slot == Slot::default()))
+    }
+
+    /// Returns whether the entry is a new write of the table. `lost` is another region, which is being removed.
+    pub(super) fn applied(
+        &mut self,
+        region: usize,
+        lost: Option<usize>,
+        entry: &ChosenEntry,
+    ) -> Result<bool, String> {
         let key = KeyRef::validate(&entry.key).ok().filter(|_| entry.key_digest.is_some());
         if !key.is_some_and(|key| key.partition_key().starts_with(KEY_PREFIX.as_bytes())) {
             return Ok(false);
         }
+        // A replica without peers writes no versions, and so begins the key's history again.
+        let is_plain = entry.item.as_deref().is_none_or(|it| rank(it) == Default::default());
+        let begins_again = is_plain && self.is_alone(region, lost);
         let highest = &mut self.0.entry(entry.key.clone()).or_default()[region];
         if entry.slot <= highest.slot {
             return Ok(false);
         }
+        highest.value.take_if(|_| begins_again);
         highest.slot = entry.slot;
         // Until the table is global, its writes have no versions.
         let old = highest.value.as_deref().filter(|old| rank(old) != Default::default());
