@@ -315,7 +315,7 @@ async fn serve(shared: Arc<Shared>, shard: u16, connection: usize, mut stream: T
         }
         let mut acts = Vec::new();
         inbox
-            .receive(bytes, |frame| {
+            .receive_opened(bytes, |frame, envelope| {
                 let mut payload = SendBuf::new();
                 payload.extend_from_slice(frame.payload);
                 let kind = Kind::from_wire(frame.kind).expect("clients send known kinds");
@@ -324,7 +324,7 @@ async fn serve(shared: Arc<Shared>, shard: u16, connection: usize, mut stream: T
                     shard,
                     kind,
                     correlation: frame.correlation,
-                    asks: matches!(frame.message_version, 3 | 4),
+                    asks: envelope.report == forebay_core::message::Report::Table,
                     payload,
                 }));
             })
