@@ -38,7 +38,7 @@ impl TwoZones {
         let mut led = replication.members.statuses().filter_map(|it| replication.lead(it.ordinal));
         led.find_map(|(group, ballot, at)| {
             let (era, slot) = (ballot.era(), at.slot);
-            // A recovery can create the system group anew, with new members, and in an era that it has had before.
+            // A recovery can replace the system group with a new one, which has other members but may reuse its era.
             let is_same_group = |old: &Seen| {
                 let mut members = at.configuration.members().iter();
                 old.era != era || members.any(|it| old.configuration.find(it.id).is_some())

@@ -268,8 +268,8 @@ impl Shard {
             if self.requests.connections.refuses_old_client(conn, frame) {
                 return;
             }
-            // Answer a handshake before admission control can reject it. A client whose handshake is rejected concludes
-            // that the server runs an older release.
+            // Answer a handshake before admission control can reject it. A client refuses a server that does not
+            // show its identity.
             if guard::is_request(frame) {
                 return self.handshake(caller, frame);
             }

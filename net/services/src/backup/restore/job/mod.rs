@@ -67,7 +67,7 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_shared: bool,
     /// The status of a large restore that is divided by key ranges among all nodes. None if one process loads all
-    /// items. A `forebay restore` command of an earlier release drops this field, and loads all items itself.
+    /// items.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by_ranges: Option<Box<Ranges>>,
 }
