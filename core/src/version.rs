@@ -15,8 +15,10 @@ impl ClusterVersion {
     pub const FIRST: ClusterVersion = ClusterVersion(1);
     /// The oldest version at which this binary takes part in a cluster: that of release 0.5.0.
     pub const OLDEST: ClusterVersion = ClusterVersion(17);
+    /// The version that release 0.6 adds. `storage/README.md` lists its records.
+    pub const V18: ClusterVersion = ClusterVersion(18);
     /// The newest version that this binary supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion(17);
+    pub const NEWEST: ClusterVersion = ClusterVersion::V18;
 
     /// Its number in a link's handshake.
     #[must_use]
