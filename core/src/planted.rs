@@ -98,6 +98,8 @@ bugs! {
         ReplyUnchosen,
         /// It does not look again between a read and its reply.
         SkipSecondLook,
+        /// A node whose clock stops in a pause relies on its lease.
+        TrustStoppedClock,
         /// A write whose leader stepped down is answered as refused, without effect.
         LostIsRefused,
         /// Replies go on waiting for their slots when the lead is over.

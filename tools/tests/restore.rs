@@ -59,6 +59,38 @@ fn run(node: &Node, line: &str) -> Output {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(quick, ignore = "slow")]
+async fn after_a_jump_of_the_clock_items_expire_only_once_an_operator_accepts_the_time() {
+    let Some(dir) = scratch() else { return };
+    let (mut node, client) = start(dir.path(), "node").await;
+    let table = create(&client, "sessions", 2).await;
+    well(run(&node, "ttl sessions expires"));
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    for id in 0..8 {
+        let session = Item::new().with("id", format!("live-{id}")).with("expires", now + 3_600);
+        put_patiently(&table, &session).await;
+    }
+    assert!(stdout(&well(run(&node, "admin accept-time"))).contains("no jump"));
+    wait_for("the time is saved", || dir.path().join("node/clock").exists());
+    node.kill();
+
+    let (node, client) = start_ahead(dir.path(), "node", 86_400_000).await;
+    let table = client.table("sessions").await.unwrap();
+    for id in 0..8 {
+        let session = Item::new().with("id", format!("over-{id}")).with("expires", now - 60);
+        put_patiently(&table, &session).await;
+    }
+    let items = || stdout(&well(run(&node, "scan sessions")));
+    wait_for("the sweeps", || !items().contains("over-"));
+    assert_eq!(items().matches("live-").count(), 8);
+    let asked = run(&node, "admin accept-time");
+    assert_eq!(code(&asked), 22);
+    assert!(stderr(&asked).contains("jumped forward by"), "{}", stderr(&asked));
+    well(run(&node, "admin accept-time --yes"));
+    wait_for("expiry on both shards", || !items().contains("live-"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
     let Some(dir) = scratch() else { return };
     let (mut lost, client) = start(dir.path(), "lost").await;

@@ -11,10 +11,11 @@
 //! time, or from a peer's.
 //!
 //! The agreed time can still jump: on a standalone node, or when most clocks step together. Nothing tells an error from
-//! a correction then. For an hour the shard also keeps the *steady* time, which has not jumped, and uses whichever of the
-//! two deletes nothing early.
+//! a correction then. So the shard also keeps the *steady* time, which has not jumped, and uses whichever of the two
+//! deletes nothing early. Only an operator accepts a jump forward. A jump backward is accepted after an hour.
 //!
-//! A shard that starts takes the steady time from a peer, or else from its node's [last run](LastRun).
+//! A shard that starts takes the steady time from a peer, or else from its node's [last run](LastRun). After a reboot,
+//! nothing tells a jump from the time that the machine was off, until the kernel reports its clock as synchronized.
 //!
 //! Every time is kept as its *zero*: the milliseconds since 1970 at which the shard's monotonic clock was zero.
 
@@ -35,7 +36,7 @@ pub const SKEW_MICROS_MAX: u64 = 2 * TOLERANCE_MILLIS * 1_000;
 pub const FUTURE_MICROS_MAX: u64 = 100 * 365 * 86_400_000_000;
 /// A smaller change of the agreed time may be a switch between two tolerated clocks.
 const JUMP_MILLIS: u64 = 3 * TOLERANCE_MILLIS;
-/// How long a jump must last before the shard accepts it: time for an operator to act on the alarm.
+/// How long a jump backward must last before the shard accepts it. If it is undone later, that is a jump forward.
 const JUMP_NANOS: u64 = 3_600 * Nanos::PER_SECOND;
 /// How often a shard reads each other node's clock.
 pub const PROBE_NANOS: u64 = Nanos::PER_SECOND;
@@ -43,9 +44,6 @@ pub const PROBE_NANOS: u64 = Nanos::PER_SECOND;
 const READING_NANOS: u64 = 7 * PROBE_NANOS / 2;
 /// A reading's error is up to half its round trip.
 const ROUND_TRIP_NANOS_MAX: u64 = Nanos::PER_SECOND;
-
-/// After a reboot, nothing tells a jump from the time that the machine was off. A longer absence counts as a jump.
-const ABSENCE_MILLIS_MAX: u64 = 3_600_000;
 
 /// The steady time as a node has last saved it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,8 +72,10 @@ pub struct WallClock {
     agreed: i64,
     /// None until a majority or a peer has confirmed a time.
     steady: Option<i64>,
-    /// Until the time is confirmed: the zero by the last run, and how much later the agreed one may be.
-    recalled: Option<(i64, u64)>,
+    /// Until the time is confirmed: the zero by the last run.
+    recalled: Option<i64>,
+    /// The steady time is that of the shutdown before a reboot. Peers get no word of it, so that each waits for its kernel.
+    is_from_last_boot: bool,
     /// When the agreed time last jumped.
     jumped_at: Nanos,
     /// The nodes that vote, with this one.
@@ -102,6 +102,7 @@ impl WallClock {
             agreed,
             steady,
             recalled: None,
+            is_from_last_boot: false,
             jumped_at,
             nodes: 1,
             readings,
@@ -119,12 +120,29 @@ impl WallClock {
     pub fn recall(&mut self, last: &LastRun, boot: &str, now: Nanos) {
         let zero = last.zero_millis.min(1 << 50) as i64;
         self.steady = None;
-        self.recalled = Some(match !boot.is_empty() && last.boot == boot {
-            true => (zero, JUMP_MILLIS),
-            false => {
-                (zero + last.uptime_millis.min(1 << 50) as i64 - millis(now), ABSENCE_MILLIS_MAX)
-            }
+        self.is_from_last_boot = boot.is_empty() || last.boot != boot;
+        self.recalled = Some(match self.is_from_last_boot {
+            true => zero + last.uptime_millis.min(1 << 50) as i64 - millis(now),
+            false => zero,
         });
+    }
+
+    /// Accepts the agreed time, if that is known.
+    pub fn accept(&mut self) {
+        if self.steady.is_some() {
+            (self.steady, self.is_from_last_boot) = (Some(self.agreed), false);
+        }
+    }
+
+    /// Whether to [accept](WallClock::accept) the time as soon as the kernel reports the system clock as synchronized.
+    #[must_use]
+    pub fn awaits_synchronized(&self) -> bool {
+        self.is_from_last_boot && self.steady.is_some() && self.error_millis() == 0
+    }
+
+    /// The steady time, unless it is only that of the last shutdown.
+    fn confirmed(&self) -> Option<i64> {
+        self.steady.filter(|_| !self.is_from_last_boot)
     }
 
     /// Takes a message from another node, and returns the response to it.
@@ -132,7 +150,8 @@ impl WallClock {
         let sent_at = Nanos(step.sent_at);
         if step.system_millis == 0 {
             let time = |zero: i64| (zero + millis(now)).max(1) as u64;
-            let (system_millis, steady_millis) = (time(self.system), self.steady.map_or(0, time));
+            let (system_millis, steady_millis) =
+                (time(self.system), self.confirmed().map_or(0, time));
             return Some(ClockStep { system_millis, steady_millis, ..step });
         }
         if sent_at <= now && now.since(sent_at) <= ROUND_TRIP_NANOS_MAX {
@@ -153,9 +172,10 @@ impl WallClock {
             self.steady = None;
         }
         self.readings.retain(|it| now.since(it.at) < READING_NANOS);
-        if self.steady.is_none() {
-            self.steady = self.readings.iter().filter_map(|it| it.steady).min();
-            self.recalled.take_if(|_| self.steady.is_some());
+        if self.confirmed().is_none()
+            && let Some(steady) = self.readings.iter().filter_map(|it| it.steady).min()
+        {
+            (self.steady, self.recalled, self.is_from_last_boot) = (Some(steady), None, false);
             // A jump from before the start gets its hour too.
             self.jumped_at = now;
         }
@@ -183,13 +203,14 @@ impl WallClock {
                 let witnesses = self.readings.iter().filter_map(|it| it.steady).filter(is_near);
                 is_near(&steady)
                     || witnesses.count() >= majority
-                    || now.since(self.jumped_at) >= JUMP_NANOS
+                    || agreed < steady && now.since(self.jumped_at) >= JUMP_NANOS
             }
         };
         if is_accepted || planted::has(Bug::AcceptJump) {
             // A clock that has fallen expires nothing early, and timestamps never fall anyway.
-            let jumped = self.recalled.take().filter(|(zero, limit)| agreed - zero > *limit as i64);
-            self.steady = Some(jumped.map_or(agreed, |(zero, _)| zero));
+            let jumped = self.recalled.take().filter(|zero| agreed - zero > JUMP_MILLIS as i64);
+            self.is_from_last_boot &= jumped.is_some();
+            self.steady = Some(jumped.unwrap_or(agreed));
         }
     }
 
@@ -208,7 +229,7 @@ impl WallClock {
     /// The zero of the steady time; 0 until that is confirmed.
     #[must_use]
     pub fn steady_zero_millis(&self) -> u64 {
-        self.steady.unwrap_or(0).max(0) as u64
+        self.confirmed().unwrap_or(0).max(0) as u64
     }
 
     /// How far the agreed time has jumped ahead, until the jump is undone or accepted. Expiry lags behind timestamps

@@ -83,17 +83,28 @@ fn two_nodes_that_start_and_disagree_take_the_earlier_clock_until_a_third_decide
 }
 
 #[test]
-fn a_jump_of_all_clocks_expires_nothing_early_for_an_hour() {
-    for (count, jump) in [(1, DAY), (1, -DAY), (3, DAY), (3, -DAY)] {
+fn a_jump_forward_of_all_clocks_expires_nothing_early_until_an_operator_accepts_it() {
+    for count in [1, 3] {
         let mut nodes = Nodes::new(count);
-        let both = (jump.min(0), jump.max(0));
-        for (error, seconds, expected) in [
-            (0, 2, RIGHT),
-            (jump, 3_000, both),
-            (0, 1, RIGHT),
-            (jump, 3_590, both),
-            (jump, 20, (jump, jump)),
-        ] {
+        for (error, seconds, expected) in
+            [(0, 2, RIGHT), (DAY, 3_000, (0, DAY)), (0, 1, RIGHT), (DAY, 9_000, (0, DAY))]
+        {
+            assert_eq!(nodes.run(&vec![error; count], seconds), vec![expected; count]);
+        }
+        assert!(!nodes.clocks.iter().flatten().any(WallClock::awaits_synchronized));
+        // The third node misses the command, and follows the others.
+        nodes.clocks.iter_mut().flatten().take(2).for_each(WallClock::accept);
+        assert_eq!(nodes.run(&vec![DAY; count], 1), vec![(DAY, DAY); count]);
+    }
+}
+
+#[test]
+fn a_jump_backward_of_all_clocks_is_accepted_after_an_hour() {
+    for count in [1, 3] {
+        let mut nodes = Nodes::new(count);
+        for (error, seconds, expected) in
+            [(0, 2, RIGHT), (-DAY, 3_590, (-DAY, 0)), (-DAY, 20, (-DAY, -DAY))]
+        {
             assert_eq!(nodes.run(&vec![error; count], seconds), vec![expected; count]);
         }
     }
@@ -108,18 +119,31 @@ fn last_run(boot: &str, error: i64) -> Option<LastRun> {
 }
 
 #[test]
-fn a_jump_across_a_restart_of_all_nodes_expires_nothing_early_for_an_hour() {
+fn a_jump_across_a_restart_of_all_nodes_expires_nothing_early() {
     for (boot, jump, expiry) in
-        [("this", 9_000, 0), ("this", -DAY, -DAY), ("other", 9_000, 9_000), ("other", DAY, 0)]
+        [("this", 9_000, 0), ("this", -DAY, -DAY), ("other", 9_000, 0), ("other", DAY, 0)]
     {
         for count in [1, 3] {
             let mut nodes = Nodes { last_run: last_run(boot, 0), ..Nodes::new(count) };
-            assert_eq!(nodes.run(&vec![jump; count], 3_590), vec![(expiry, jump); count]);
-            assert_eq!(nodes.run(&vec![jump; count], 20), vec![(jump, jump); count]);
+            assert_eq!(nodes.run(&vec![jump; count], 5_000), vec![(expiry, jump); count]);
+            for clock in nodes.clocks.iter().flatten() {
+                assert_eq!(clock.awaits_synchronized(), boot == "other");
+            }
         }
     }
     let json = r#"{"boot":"this","zero_millis":1700000000000,"uptime_millis":0}"#;
     assert_eq!(serde_json::from_str(json).ok(), last_run("this", 0));
+}
+
+#[test]
+fn after_a_reboot_of_all_nodes_the_first_synchronized_clock_settles_the_time() {
+    let mut nodes = Nodes { last_run: last_run("other", -DAY), ..Nodes::new(3) };
+    nodes.run(&[0; 2], 5);
+    assert_eq!(nodes.run(&[0, 0, 5 * DAY], 5), [(-DAY, 0); 3]);
+    let awaiting = nodes.clocks.iter().flatten().map(WallClock::awaits_synchronized);
+    assert_eq!(Vec::from_iter(awaiting), [true, true, false], "an outvoted clock has no say");
+    nodes.clocks[1].as_mut().unwrap().accept();
+    assert_eq!(nodes.run(&[0, 0, 5 * DAY], 1), [RIGHT; 3]);
 }
 
 #[test]
@@ -130,6 +154,7 @@ fn a_node_that_restarts_alone_takes_the_steady_time_of_its_peers() {
         nodes.run(&[jump; 2], 5);
         nodes.last_run = last_run("other", -9 * DAY);
         assert_eq!(nodes.run(&[jump; 3], 5), [(0, jump); 3]);
+        assert!(!nodes.clocks.iter().flatten().any(WallClock::awaits_synchronized));
     }
 }
 
@@ -155,5 +180,5 @@ fn a_late_reading_is_ignored_and_an_absurd_one_overflows_nothing() {
 }
 
 crate::catches! {
-    AcceptJump => a_jump_of_all_clocks_expires_nothing_early_for_an_hour,
+    AcceptJump => a_jump_forward_of_all_clocks_expires_nothing_early_until_an_operator_accepts_it,
 }

@@ -16,10 +16,9 @@
 //! moment at which it *sent* the heartbeat. The clocks therefore need not agree on the time of day;
 //! only their rates must be within [`DRIFT_PER_MILLE_MAX`].
 //!
-//! The clock is CLOCK_BOOTTIME, which keeps running during suspend, and which NTP slews. The
-//! guarantee does not cover a hypervisor that stops a guest's clock with the guest: the guest would
-//! resume and rely on support that has expired. `forebay node` warns at start-up if that can
-//! happen.
+//! The clock is CLOCK_BOOTTIME, which keeps running during suspend, and which NTP slews. A
+//! hypervisor may stop a guest's clock with the guest, which would then resume and rely on support that has expired.
+//! So such a node relies only on [acknowledged heartbeats](crate::paxos::Replica::confirmed_at).
 //!
 //! The supporter gives each support an *epoch*: `(incarnation of S, count)`. An epoch that has
 //! ended never returns. An expiry increments the count, and a restart increments the incarnation of

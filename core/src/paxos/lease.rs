@@ -108,6 +108,20 @@ impl Replica {
     /// When the lease expires if it is not renewed; 0 if there is no lease.
     #[must_use]
     pub fn lease_until(&self, at: At<'_>) -> Nanos {
+        self.of_supporting_quorum(at, |_, until| until)
+    }
+
+    /// The send time of the newest heartbeat that a quorum has acknowledged under the lease's epochs; 0 if there is none.
+    /// No other member had been elected when that heartbeat was sent. Unlike the lease, this holds at any clock rate.
+    #[must_use]
+    pub fn confirmed_at(&self, at: At<'_>) -> Nanos {
+        self.of_supporting_quorum(at, |peer, _| at.liveness.answered(peer).unwrap_or_default().1)
+    }
+
+    /// The latest time that a quorum of every relevant configuration reaches. `time` gets a supporter and the end of its
+    /// support.
+    #[inline]
+    fn of_supporting_quorum(&self, at: At<'_>, time: impl Fn(Peer, Nanos) -> Nanos) -> Nanos {
         let Role::Leading(leadership) = &self.role else { return Nanos(0) };
         if self.acceptor.promised() != leadership.ballot {
             return Nanos(0);
@@ -118,7 +132,7 @@ impl Replica {
             }
             let bound = leadership.progress(id).and_then(|progress| progress.bound);
             match at.liveness.granted(peer) {
-                Some((epoch, until)) if bound == Some(epoch) => until,
+                Some((epoch, until)) if bound == Some(epoch) => time(peer, until),
                 _ => Nanos(0),
             }
         };

@@ -386,7 +386,7 @@ shard_metrics! {
     Counter transaction_conflicts;
     /// How far the node's clock is from the cluster's time, which the shard uses instead; 0 if within a second.
     Gauge clock_error_nanoseconds;
-    /// How far the cluster's time has jumped; 0 without a jump, and once a jump is undone or has lasted an hour.
+    /// How far the cluster's time has jumped; 0 without a jump, and once a jump is undone or accepted.
     Gauge clock_jump_nanoseconds;
     /// The machine's boot time since 1970, ignoring a recent clock jump; 0 until the shard has checked its clock.
     Gauge clock_boot_time_microseconds;

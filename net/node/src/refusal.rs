@@ -102,6 +102,12 @@ impl Refusal {
         Refusal { fence: Some(group), ..refusal }
     }
 
+    /// The group's leader waits for a round of heartbeats. The request waits for it as at a fence.
+    #[cold]
+    pub(crate) fn unconfirmed(group: GroupOrdinal) -> Refusal {
+        Refusal { fence: Some(group), ..Refusal::not_leader(None) }
+    }
+
     pub(crate) fn damaged() -> Refusal {
         Refusal::constant(
             ErrorCode::Damaged,

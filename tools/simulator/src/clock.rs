@@ -30,8 +30,7 @@ impl Clock {
 
     /// What it shows.
     pub(super) fn local(&self, real: u64) -> Nanos {
-        debug_assert!(real >= self.real_base);
-        let passed = real - self.real_base;
+        let passed = real.saturating_sub(self.real_base);
         debug_assert!(passed <= PASSED_MAX);
         Nanos(self.local_base + passed * self.rate() / MILLION)
     }
@@ -59,6 +58,17 @@ impl Clock {
     /// It shows so much more from now on.
     pub(super) fn jump(&mut self, real: u64, nanos: u64) {
         *self = Clock { real_base: real, local_base: self.local(real).0 + nanos, ppm: self.ppm };
+    }
+
+    /// Stands still from now until `until`, as `kvm-clock` does in a pause.
+    pub(super) fn stop(&mut self, real: u64, until: u64) {
+        let real_base = until.max(self.real_base);
+        *self = Clock { real_base, local_base: self.local(real).0, ppm: self.ppm };
+    }
+
+    /// Ends a stop.
+    pub(super) fn resume(&mut self, real: u64) {
+        self.real_base = self.real_base.min(real);
     }
 
     /// How fast it runs.

@@ -59,6 +59,13 @@ impl World {
                 None => {}
             },
             Fault::KillMemds => self.all_memds(false),
+            Fault::Pause { place, .. } if self.options.stopping_clocks && place < nodes => {
+                self.work.staleness.stops(now, nanos);
+                for shell in self.shells_at(place) {
+                    shell.paused_until = shell.paused_until.max(now + nanos);
+                    shell.clock.stop(now, shell.paused_until);
+                }
+            }
             Fault::Pause { place, inside: true, .. } if self.nodes[place].shard.is_some() => {
                 self.nodes[place].stop_inside = nanos;
             }

@@ -11,6 +11,9 @@
 //! **Rule (name reuse).** Once the system group's leader has freed a deleted table's name, no shard may serve a strong
 //! read of that table, by its own clock. A write needs a quorum, which would also give a lease.
 //!
+//! **Rule (stopped clock).** A node whose clock stops in a pause may hold an outdated lease. It must not respond on the
+//! strength of that lease, which the check of linearizability would find.
+//!
 //! **Gray failures.** While one link is broken, in one or both directions, every member still reaches the leader
 //! directly or through another member. So no leader may change.
 
@@ -96,7 +99,7 @@ pub(super) fn lapsed(nodes: &[Node], now: u64) -> u64 {
 /// A shard that would serve a strong read of a table whose name is free.
 pub(super) fn leased_without_name(nodes: &[Node], now: u64) -> Option<String> {
     let shards = || {
-        let running = nodes.iter().filter(|it| !it.is_lost);
+        let running = nodes.iter().filter(|it| it.trusts_leases());
         running.filter_map(|it| Some((it.number, it.shard.as_ref()?, it.shell.clock.local(now))))
     };
     let is_free =
@@ -110,7 +113,7 @@ pub(super) fn leased_without_name(nodes: &[Node], now: u64) -> Option<String> {
 /// Two members that hold the lease of one group now.
 pub(super) fn two_leaseholders(nodes: &[Node], now: u64) -> Option<String> {
     let mut held: Vec<(u64, usize)> = Vec::new();
-    for node in nodes.iter().filter(|it| !it.is_lost) {
+    for node in nodes.iter().filter(|it| it.trusts_leases()) {
         let Some(replication) = node.shard.as_ref().and_then(|shard| shard.replication()) else {
             continue;
         };

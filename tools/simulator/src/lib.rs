@@ -270,6 +270,8 @@ pub struct Options {
     pub restores: bool,
     /// Wall clocks step, and backups are checked. It needs `archive`.
     pub clocks: bool,
+    /// A paused node's clock stops.
+    pub stopping_clocks: bool,
     /// The clients pause for long, so that heartbeats vouch for the table. It needs `archive`.
     pub idle: bool,
     /// The table gets indexes and a stream, which are checked. It combines with every kind of run.
@@ -320,6 +322,7 @@ impl Options {
             archive: false,
             restores: false,
             clocks: false,
+            stopping_clocks: false,
             idle: false,
             indexes: false,
             transactions: false,

@@ -85,6 +85,8 @@ pub(super) struct Variant {
     pub(super) moves_pages: bool,
     /// The ids of writes are overwritten within a failover.
     pub(super) keeps_few_ids: bool,
+    /// A node's clock stops while the node is paused.
+    pub(super) clock_may_stop: bool,
     /// In runs with several drives: how long groups wait for an absent node.
     pub(super) rebuild_after_nanos: Option<u64>,
     /// A table has a limit; partitions that use their whole part may divide by themselves.
@@ -123,6 +125,7 @@ impl Variant {
             keeps_old,
             moves_pages: false,
             keeps_few_ids: false,
+            clock_may_stop: false,
             rebuild_after_nanos: None,
             limited,
             moves: false,
@@ -400,6 +403,11 @@ impl Node {
         self.number % self.variant.shape.nodes
     }
 
+    /// Whether a lease by its own clock lets it respond.
+    pub(super) fn trusts_leases(&self) -> bool {
+        !self.is_lost && !self.variant.clock_may_stop
+    }
+
     /// Whether its node has a shard of this number.
     pub(super) fn exists(&self) -> bool {
         usize::from(self.part.0) < self.shards
@@ -447,6 +455,7 @@ impl Node {
     /// Starts the process: recovery, then service.
     pub(super) fn start(&mut self, now: u64) -> Result<Option<String>, OpenError> {
         let (id, config) = (self.id(), self.store_config());
+        self.shell.clock.resume(now);
         let local = self.shell.clock.local(now);
         let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
         let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
@@ -493,6 +502,7 @@ impl Node {
         if self.variant.sets_share_zones {
             shard.set_share_zones(true);
         }
+        shard.set_clock_may_stop(self.variant.clock_may_stop);
         shard.set_siblings(self.siblings.clone());
         shard.set_balance(self.variant.balances);
         shard.hasten_balance(super::shard_moves::HASTE);

@@ -23,6 +23,8 @@ use super::ledger::Ledger;
 use super::shell::Host;
 
 const MILLI: u64 = 1_000_000;
+/// A leader reports the age 0 until its lease ends by its own clock.
+const STOP_MARGIN_NANOS: u64 = 1_000 * MILLI;
 /// How much older than its reported age a read may be.
 const ALLOWED_NANOS: u64 = 100 * MILLI;
 /// The most that an age can be too short by for the clock's sake, as a part of it.
@@ -86,6 +88,8 @@ pub(super) struct Staleness {
     breaks: Vec<u64>,
     /// Clocks were corrected.
     slewed: bool,
+    /// When a node's clock stopped, and when it ran again.
+    stops: Vec<(u64, u64)>,
 }
 
 impl Staleness {
@@ -97,13 +101,24 @@ impl Staleness {
                 answer.describe()
             ));
         }
-        self.answers.push(answer);
+        // A clock cannot count the time in which it stood still.
+        let since = answer
+            .asked_at
+            .saturating_sub(2 * answer.age_millis.min(1 << 32) * MILLI + STOP_MARGIN_NANOS);
+        if !self.stops.iter().any(|&(from, to)| from <= answer.answered_at && since <= to) {
+            self.answers.push(answer);
+        }
         Ok(())
     }
 
     /// Clocks are corrected as fast as they may be.
     pub(super) fn slews(&mut self) {
         self.slewed = true;
+    }
+
+    /// A node's clock stops for so long.
+    pub(super) fn stops(&mut self, now: u64, nanos: u64) {
+        self.stops.push((now, now + nanos));
     }
 
     /// A connection between two nodes breaks.

@@ -145,6 +145,7 @@ impl World {
         variant.limited = options.limited();
         variant.keeps_few_ids = options.retries && seed.is_multiple_of(4);
         variant.moves = options.moves;
+        variant.clock_may_stop = options.stopping_clocks;
         variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;

@@ -123,6 +123,10 @@ pub(crate) fn rollbacks(seed: u64) -> Options {
     Options { regions: true, nanos: 20_000_000_000, ..forks(seed) }
 }
 
+pub(crate) fn stopping_clocks(seed: u64) -> Options {
+    Options { stopping_clocks: true, ..mixed(seed) }
+}
+
 /// A standalone node's clock steps.
 pub(crate) fn clock_jumps(seed: u64) -> Options {
     Options { nodes: 1, transactions: false, ..clocks(seed) }

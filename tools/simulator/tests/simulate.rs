@@ -20,6 +20,12 @@ fn short(seed: u64, nodes: usize) -> Options {
 }
 
 #[test]
+fn a_leader_whose_clock_stops_in_a_pause_serves_no_outdated_item() {
+    let stats = clean(&runs::stopping_clocks(0));
+    assert!(stats.acknowledged_entries > 50, "{stats:?}");
+}
+
+#[test]
 fn drives_fail_return_and_are_replaced_without_a_lost_write() {
     clean_until((1, 4), [8, 0, 1, 5].map(runs::drives), |all| {
         all.iter().any(|it| it.drives_replaced > 0)

@@ -166,6 +166,9 @@ pub(crate) struct Args {
     /// implies --archive
     #[arg(long)]
     clocks: bool,
+    /// Stop a node's clock while the node is paused, as some hypervisors do
+    #[arg(long)]
+    stopping_clocks: bool,
     /// Pause the clients for long periods, and compare the archive's heartbeats with the history
     #[arg(long, requires = "archive")]
     #[arg(conflicts_with_all = ["gray", "disks", "restarts", "outage", "drives", "forks", "full_disks"])]
@@ -288,6 +291,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.far_zones, ", with far zones"),
         (args.archive, ", with an archive"),
         (args.clocks, ", with clock steps"),
+        (args.stopping_clocks, ", with clocks that stop"),
         (args.indexes, ", with indexes"),
         (args.transactions, ", with transactions"),
         (args.regions, ", with regions"),
@@ -404,6 +408,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         restores: args.restores,
         archive: args.archive || args.clocks,
         clocks: args.clocks,
+        stopping_clocks: args.stopping_clocks,
         idle: args.idle,
         indexes: args.indexes,
         transactions: args.transactions,
@@ -521,6 +526,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.archive, " --archive"),
         (args.restores, " --restores"),
         (args.clocks, " --clocks"),
+        (args.stopping_clocks, " --stopping-clocks"),
         (args.idle, " --idle"),
         (args.indexes, " --indexes"),
         (args.transactions, " --transactions"),

@@ -183,6 +183,11 @@ pub enum AdminCommand {
     Recover(Box<RecoverCommand>),
     /// Changes the leaders' lease duration, or the zones preferred for leaders.
     Leadership(LeadershipChange),
+    /// Reports the node's time of day.
+    Time {
+        /// Also lets data expire by that time, although the clocks have jumped to it.
+        accept: bool,
+    },
 }
 
 impl AdminCommand {
@@ -663,4 +668,11 @@ pub enum AdminAnswer {
     Recover(Box<RecoverAnswer>),
     /// The command was [`Rejected`], with this message.
     Refused(String),
+    /// The response to [`AdminCommand::Time`].
+    Time {
+        /// The time for timestamps, in milliseconds since 1970.
+        unix_millis: u64,
+        /// How far the clocks have jumped without being accepted.
+        jump_millis: i64,
+    },
 }

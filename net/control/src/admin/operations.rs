@@ -103,6 +103,8 @@ impl AdminCommand {
             Table { capacity: None, .. }             => row!(Operator, [Table],    Never),
             Table { capacity: Some(_), .. }          => row!(Operator, [Table],    Change "SetCapacity"),
             ReplaceTransactions                      => row!(Operator, [Accepted], Change "DeleteTable"),
+            Time { accept: false }                   => row!(Operator, [Time],     Never),
+            Time { accept: true }                    => row!(Operator, [Time],     Always "AcceptTime"),
             MoveLeader { .. }                        => row!(Operator, [Accepted], Always "MoveLeader"),
             Split { .. }                             => row!(Operator, [Accepted], Always "SplitPartition"),
             Keys(KeyCommand::Create(_))              => row!(Operator, [Accepted], Change "CreateKey"),

@@ -50,7 +50,7 @@ impl NodeSource {
             format!("this node's clock is {it} from the cluster's; fix its time synchronization")
         });
         let jump = greatest(|it| it.clock_jump_nanoseconds.get()).map(|it| {
-            format!("the time has jumped by {it}; an hour after the jump, data expires by it")
+            format!("the time has jumped by {it}; correct it, or run `forebay admin accept-time`")
         });
         let ahead = greatest(|it| it.timestamps_ahead_nanoseconds.get())
             .map(|it| format!("timestamps are {it} in the future; see `forebay archive status`"));

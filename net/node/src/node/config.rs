@@ -263,8 +263,11 @@ pub struct NodeConfig {
     /// The data directory is a copy, and the newest state of the node: it need not wait until all other shards
     /// of the cluster have said so.
     pub accept_copy: bool,
-    /// A start compares the clock with that of the last run. `dev` does not, because it is often off for days.
-    pub recalls_clock: bool,
+    /// Data expires by a clock that has jumped forward, also across a start, only once that time is accepted. `dev`
+    /// accepts every time, because its machine is often off for days.
+    pub doubts_clock_jumps: bool,
+    /// The machine's clock stops while its hypervisor pauses it, so a lease alone proves nothing.
+    pub clock_may_stop: bool,
     /// Its cluster keys, and whether its drives are encrypted.
     pub encryption: crate::replication::NodeEncryption,
 }
@@ -333,7 +336,8 @@ impl NodeConfig {
             connections_max: 4096,
             registered_bytes: 2 << 20,
             accept_copy: false,
-            recalls_clock: false,
+            doubts_clock_jumps: false,
+            clock_may_stop: false,
             encryption: Default::default(),
         }
     }

@@ -185,6 +185,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
     let (mut plan, mut ring, shard) = open_or_do_without(plan, ring, &ports, &wakeup)?;
     let Some(shard) = shard else { return Ok(()) };
     let mut machine = Hosted {
+        doubts_clock_jumps: plan.config.doubts_clock_jumps,
         directory: Arc::clone(&plan.directory),
         shard,
         tls: plan.tls.take().map(|Secure { tls, arrivals, dials, .. }| {
@@ -388,7 +389,8 @@ fn open_shard(
     shard.set_balance(config.balance);
     shard.set_share_zones(config.share_zones);
     shard.set_encryption(config.encryption.clone());
-    if config.recalls_clock
+    shard.set_clock_may_stop(config.clock_may_stop);
+    if config.doubts_clock_jumps
         && let Some(last) = plan.log_path.ancestors().nth(2).and_then(super::clock_file::read)
     {
         shard.recall_clock(last, super::clock_file::boot_id());
@@ -466,6 +468,7 @@ fn unix_millis_at_zero() -> u64 {
 /// The shard with its queues to the other shards.
 struct Hosted {
     shard: Shard,
+    doubts_clock_jumps: bool,
     /// With TLS, all connections go through this.
     tls: Option<Box<ShardTls>>,
     wakeup: Wakeup,
@@ -592,6 +595,11 @@ impl Machine for Hosted {
         }
         if self.shard.published_at(now) {
             self.shard.set_wall_clock(unix_millis_at_zero());
+            if !self.doubts_clock_jumps
+                || self.shard.awaits_synchronized_clock() && ring::is_synchronized()
+            {
+                self.shard.accept_time();
+            }
             publish(&self.counters, &self.metrics);
             if let Some(tls) = &mut self.tls {
                 tls.observe(&self.shard);

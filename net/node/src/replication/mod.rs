@@ -48,7 +48,8 @@
 //! # Reads
 //! **Rule (leases).** A strong read is served between two lease checks. [`Replication::may_read`] checks before
 //! the read, with the turn's time. [`Replication::reads_stand`] checks after all reads of the turn and before
-//! any response leaves, with a fresh clock reading. Only this thread changes the state in between.
+//! any response leaves, with a fresh clock reading. Only this thread changes the state in between. A node
+//! whose clock can stop also waits for a round of heartbeats (module `confirmation`).
 //!
 //! An eventually consistent read needs no lease. Any storage replica serves it from its applied state, and
 //! reports a bound on its staleness ([`Replication::lag`], module `staleness`).
@@ -68,6 +69,7 @@ mod broken_links;
 mod checkpoint_requests;
 mod compare;
 mod conditions;
+mod confirmation;
 mod control;
 mod dispatch;
 mod elections;
@@ -208,6 +210,7 @@ pub struct Replication {
     broken_links: broken_links::BrokenLinks,
     checkpoint_requests: checkpoint_requests::CheckpointRequests,
     handoffs: within_node::Handoffs,
+    confirmations: confirmation::Confirmations,
     /// The earliest expiry of the leases under which this turn has served reads. None if no read has needed a lease.
     reads_stand_until: Option<Nanos>,
 }
@@ -244,6 +247,7 @@ impl Replication {
             checkpoint_requests: Default::default(),
             leaving: Shutdown::default(),
             handoffs: Default::default(),
+            confirmations: Default::default(),
             reads_stand_until: None,
         };
         for (group, id, role) in store.groups.members() {
@@ -410,6 +414,7 @@ impl Replication {
         self.members.yield_if_slow(store, now);
         self.members.withdraw_if_blocked(store, now);
         self.leaving.turn(&self.members, &mut self.mesh, now);
+        self.end_rounds(now);
     }
 
     /// Sends this turn's proposals to the followers, and appends them to the WAL.
@@ -422,6 +427,7 @@ impl Replication {
     /// Passes the links' outgoing buffers to the event loop through `fx`, and sets the next wake-up time.
     pub fn end_turn(&mut self, now: Nanos, fx: &mut Effects) {
         self.mesh.link_new_partners(&mut self.members, now);
+        fx.wake_at = earliest([fx.wake_at, self.begin_rounds(now)]);
         self.members.outbox.send(&mut self.mesh.links);
         self.mesh.links.flush(now, fx);
         let mesh = self.mesh.links.next_due().min(self.members.liveness.next_due());

@@ -42,6 +42,22 @@ impl Shard {
         self.groups.clock.recall(last, boot);
     }
 
+    /// Sets whether the node's clock stops while its hypervisor pauses it (**Rule (stopped clock)**).
+    pub fn set_clock_may_stop(&mut self, may_stop: bool) {
+        self.groups.clock_may_stop = may_stop;
+    }
+
+    /// Accepts the time after a jump of the clocks.
+    pub fn accept_time(&mut self) {
+        self.groups.accept_time();
+    }
+
+    /// Whether the time since a reboot is unconfirmed, so that the kernel's word on its clock would settle it.
+    #[must_use]
+    pub fn awaits_synchronized_clock(&self) -> bool {
+        self.groups.clock.awaits_synchronized()
+    }
+
     /// Supplies how far the shard's clock is [behind the machine's](crate::ring::skip_stalls).
     #[inline]
     pub(crate) fn set_skipped(&mut self, nanos: u64) {

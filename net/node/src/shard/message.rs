@@ -130,6 +130,8 @@ pub enum ShardMessage {
         /// The cluster is new: its founders create the system group.
         bootstrap: bool,
     },
+    /// An operator has accepted the time to which the clocks have jumped.
+    AcceptTime,
     /// Suspends or resumes the dialing of peers, as the node's [locator](crate::locator) decides.
     Hold(bool),
     /// The node is about to stop. The shard finds out whether its groups keep their quorums, and

@@ -18,3 +18,11 @@ pub fn since_boot() -> Nanos {
     assert_eq!(result, 0, "CLOCK_BOOTTIME exists since Linux 2.6.39");
     Nanos(at.tv_sec as u64 * Nanos::PER_SECOND + at.tv_nsec as u64)
 }
+
+/// Whether the kernel reports that a time daemon has synchronized the system clock.
+#[must_use]
+pub fn is_synchronized() -> bool {
+    // SAFETY: all zeros are a valid timex. With `modes` at 0, the call only fills it.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    ![-1, libc::TIME_ERROR].contains(&state)
+}

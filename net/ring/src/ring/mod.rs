@@ -73,8 +73,7 @@ use io_uring::{IoUring, cqueue, opcode};
 
 use crate::machine::{ConnId, Effects, Machine, SendBuf};
 
-pub use clock::now;
-pub use clock::since_boot;
+pub use clock::{is_synchronized, now, since_boot};
 pub use config::{DurableMode, RingConfig};
 pub use counters::RingCounters;
 pub use driver::Driver;

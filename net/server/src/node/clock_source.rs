@@ -2,7 +2,7 @@
 //!
 //! A leader serves strongly consistent reads until its lease expires by its own clock. If that
 //! clock stops during a pause, the lease seems valid afterwards, although the group may have a new
-//! leader. Reads can then be stale for the rest of the lease.
+//! leader. So on such a machine, each strongly consistent read waits for a round of heartbeats.
 //!
 //! | clock source | while the guest is paused |
 //! |---|---|
@@ -32,14 +32,12 @@ pub fn warning(root: &Path) -> Option<String> {
             "boot with clocksource=tsc, or write tsc to /{SOURCES}/current_clocksource before the node starts"
         ),
         false => {
-            "have the hypervisor expose an invariant TSC and boot with clocksource=tsc, or stop \
-             the node before the machine is paused"
-                .to_owned()
+            "have the hypervisor expose an invariant TSC and boot with clocksource=tsc".to_owned()
         }
     };
     Some(format!(
         "this virtual machine's clock ({current}) stops while the hypervisor pauses it, so \
-         strongly consistent reads may be briefly stale afterwards: {remedy}"
+         strongly consistent reads and conditional writes take one more round trip: {remedy}"
     ))
 }
 

@@ -166,7 +166,7 @@ pub fn pending_resize(config: &NodeConfig) -> Result<Option<String>, Failure> {
 
 /// Starts the node, and passes it the stored node list, if there is one.
 pub(crate) fn start(
-    config: NodeConfig,
+    mut config: NodeConfig,
     directory: DataDirectory,
 ) -> Result<Box<dyn Running>, Failure> {
     let is_migrated = outdated_version(&config.data_dir).is_some();
@@ -185,6 +185,7 @@ pub(crate) fn start(
     }
     if let Some(warning) = crate::node::clock_source::warning(Path::new("/")) {
         tracing::warn!("{warning}");
+        config.clock_may_stop = true;
     }
     let node = Node::start(&config, directory)?;
     if let Some(files) = &config.tls {

@@ -67,7 +67,7 @@ pub fn run(path: &Path, log_format: Option<Format>, consent: Consent) -> Result<
         cluster_node::check_version(&file.node)?;
     }
     file.node.accept_copy = consent.accept_copy;
-    file.node.recalls_clock = true;
+    file.node.doubts_clock_jumps = true;
     file.node.encryption = file.encryption.load(&file.node.data_dirs())?;
     if let Some(problem) = ports::overlap(&ports::of_node(&file.node, &file.colocated)) {
         return Err(Failure::new(Exit::PortTaken, problem));

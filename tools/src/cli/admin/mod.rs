@@ -5,6 +5,7 @@
 //! | `init` | `init` (`join` is in [`forebay_server::admin_client`], because nodes use it too) |
 //! | `nodes`, `groups` | `nodes`; `groups`, `move-leader` |
 //! | `recover` | continues partitions without a quorum |
+//! | `accept_time` | `accept-time` |
 //! | `id` | the cluster's id |
 //! | `routes`, `split` | `routes`; `split` |
 //! | `table`, `heat` | a table's capacity; its load |
@@ -18,6 +19,7 @@
 //! | `encryption` | the cluster keys and the drives |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
 
+mod accept_time;
 mod can_stop;
 mod cluster_changes;
 mod drain;
@@ -54,7 +56,10 @@ use crate::common::leadership::LeadershipArgs;
 pub(crate) const GROUPS: &Groups = &[
     ("Inspect", &["nodes", "groups", "moves", "routes", "heat", "encryption", "id"]),
     ("Add and remove nodes", &["init", "join", "drain", "forget"]),
-    ("Maintain and upgrade", &["can-stop", "maintenance", "move-leader", "finish-upgrade"]),
+    (
+        "Maintain and upgrade",
+        &["can-stop", "maintenance", "move-leader", "accept-time", "finish-upgrade"],
+    ),
     ("Tables and regions", &["table", "split", "rebuild-index", "regions"]),
     ("Zones far apart", &["leading-zones", "lease"]),
     ("Security", &["keys", "policies", "roles", "issuers", "rights", "end-plain-text"]),
@@ -265,6 +270,7 @@ enum Command {
         end: bool,
     },
     CanStop(can_stop::Args),
+    AcceptTime(accept_time::Args),
     LeadingZones(leadership::ZonesArgs),
     Lease(leadership::LeaseArgs),
     Keys(keys::Args),
@@ -409,6 +415,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::MoveLeader { at, group, to } => {
             groups::move_leader(connection.with(at).any_node(), *group, to)
         }
+        Command::AcceptTime(args) => accept_time::run(args, connection),
         Command::CanStop(args) => can_stop::run(args, connection),
         Command::LeadingZones(args) => leadership::leading_zones(args, connection),
         Command::Lease(args) => leadership::lease(args, connection),

@@ -398,7 +398,7 @@ const ALERTS: &[Alert] = &[
         "ForebayClockJumped",
         "1m",
         "forebay_shard_clock_jump_nanoseconds > 0",
-        "has seen the time jump. If the new time is wrong, correct it within an hour, before data expires by it.",
+        "has seen the time jump. Data expires by the earlier time. Correct the clocks, or run `forebay admin accept-time` if the new time is right.",
     ),
     soon(
         "ForebayTimestampsAhead",

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use forebay_core::admission::{Capacity, CapacityError};
 use forebay_core::ids::GroupId;
+use forebay_core::ids::ShardId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, Envelope, ErrorCause, ErrorCode, ErrorDetail,
@@ -26,11 +27,11 @@ use crate::cluster::{Rejected, SystemState};
 use crate::condition::{Cause, Condition};
 use crate::refusal::Refusal;
 use crate::replication::{CopyStatus, Joined, MemberState, MemberStatus, NotDivided, Topology};
-use crate::shard::Caller;
 use crate::shard::admission::metering::Metering;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
+use crate::shard::{Caller, Mail, ShardMessage};
 
 /// The most groups in one page of a response.
 const GROUPS_PAGE: usize = 512;
@@ -206,7 +207,12 @@ impl Control {
                 _ => Err(Refusal::constant(ErrorCode::AccessDenied, denial)),
             };
         }
+        // A node that is cut off must still describe itself at once.
+        if !matches!(command, AdminCommand::Describe) {
+            groups.confirm(self.system.group)?;
+        }
         let answer = match command {
+            AdminCommand::Time { accept } => Ok(self.time_command(groups, accept)),
             AdminCommand::Table { name, capacity } => {
                 return self.table_capacity(groups, requests, metering, caller, &name, capacity);
             }
@@ -334,6 +340,18 @@ impl Control {
         };
         debug_assert!(answer.iter().all(responds_with), "undeclared response: {answer:?}");
         Ok(requests.answer_or_reject(caller, answer))
+    }
+
+    /// Reports the time as it was before the command, and accepts it on all of the node's shards if asked to.
+    fn time_command(&mut self, groups: &mut Groups, accept: bool) -> AdminAnswer {
+        let (unix_millis, jump_millis) = (groups.unix_micros() / 1000, groups.clock.jump_millis());
+        if accept {
+            let shards = (0..groups.context.ports.len() as u16).map(ShardId);
+            let others = shards.filter(|it| *it != groups.context.shard);
+            self.outbox.extend(others.map(|to| Mail { to, message: ShardMessage::AcceptTime }));
+            groups.accept_time();
+        }
+        AdminAnswer::Time { unix_millis, jump_millis }
     }
 
     /// Gets or sets a table's capacity.

@@ -233,7 +233,10 @@ impl Control {
                 (StepKind::AskPolicy, TableId(revision), Vec::new())
             }
             ShardMessage::Policy(policy) => (StepKind::Policy, TableId(0), policy.to_json()),
-            ShardMessage::Topology { .. } | ShardMessage::Hold(_) | ShardMessage::Leave => {
+            ShardMessage::Topology { .. }
+            | ShardMessage::AcceptTime
+            | ShardMessage::Hold(_)
+            | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")
             }
         };

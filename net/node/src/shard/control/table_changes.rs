@@ -213,6 +213,7 @@ impl Control {
                     requests.connections.announce(&after);
                 }
             }
+            ShardMessage::AcceptTime => groups.accept_time(),
             ShardMessage::Hold(is_held) => {
                 self.settings.is_held = is_held;
                 groups.cluster_mut().into_iter().for_each(|it| it.mesh.links.hold(is_held, now));

@@ -53,6 +53,15 @@ impl Timekeeping {
             && cluster.is_some_and(|it| it.linked_elsewhere().next().is_some())
     }
 
+    pub(in crate::shard) fn awaits_synchronized(&self) -> bool {
+        self.wall.as_ref().is_some_and(WallClock::awaits_synchronized)
+    }
+
+    /// See [`WallClock::jump_millis`].
+    pub(in crate::shard) fn jump_millis(&self) -> i64 {
+        self.wall.as_ref().map_or(0, WallClock::jump_millis)
+    }
+
     pub(in crate::shard) fn recall(&mut self, last: LastRun, boot: String) {
         self.last_run = Some((last, boot));
     }
@@ -97,8 +106,16 @@ impl Groups {
 
     /// The time by which items, records and receipts expire. It is earlier after a jump of the clocks.
     pub(in crate::shard) fn expiry_micros(&self) -> u64 {
-        let jump_millis = self.clock.wall.as_ref().map_or(0, WallClock::jump_millis);
-        self.unix_micros().saturating_sub(jump_millis.unsigned_abs() * 1_000)
+        self.unix_micros().saturating_sub(self.clock.jump_millis().unsigned_abs() * 1_000)
+    }
+
+    /// Lets data expire by the time to which the clocks have jumped.
+    pub(in crate::shard) fn accept_time(&mut self) {
+        if self.clock.jump_millis() != 0 {
+            self.clock.wall.iter_mut().for_each(WallClock::accept);
+            self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
+            self.report_clock();
+        }
     }
 
     pub(in crate::shard) fn set_system_clock(&mut self, zero_millis: u64) {
@@ -147,10 +164,16 @@ impl Groups {
         if let Some(seconds) = begins(&metrics.clock_jump_nanoseconds, wall.jump_millis())
             && is_first
         {
-            tracing::warn!(
-                "the clock has jumped by {seconds:+.1} s, or all nodes were off for so long. If the time is wrong, \
-                 correct it within an hour: then TTL, streams and the archive's retention follow it"
-            );
+            match wall.awaits_synchronized() {
+                true => tracing::info!(
+                    "data expires by the time of the last shutdown until the kernel reports a synchronized clock, or \
+                     until `forebay admin accept-time`"
+                ),
+                false => tracing::warn!(
+                    "the clock has jumped by {seconds:+.1} s; data expires by the earlier time. Correct the clock, or \
+                     run `forebay admin accept-time` if the new time is right"
+                ),
+            }
         }
         if self.now < self.clock.walk_at {
             return;

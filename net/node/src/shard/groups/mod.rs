@@ -29,6 +29,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ErrorCode, Lag};
 use forebay_core::paxos::{Az, Configuration, MemberId};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::PartitionDescription;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Refused, Ticket};
@@ -70,6 +71,10 @@ pub(super) struct Groups {
     began_clustered: Cell<bool>,
     /// The running handler has passed [`Groups::readable`], so its response rests on a lease.
     pub(super) has_checked_lease: bool,
+    /// The node's clock stops while its hypervisor pauses it.
+    pub(super) clock_may_stop: bool,
+    /// When the running handler's request arrived, if the clock may stop.
+    pub(super) request_arrived_at: Option<Nanos>,
     pub(super) stopping: bool,
     /// Time of the event being handled.
     pub(super) now: Nanos,
@@ -106,6 +111,8 @@ impl Groups {
             new_children,
             began_clustered: Cell::new(false),
             has_checked_lease: false,
+            clock_may_stop: false,
+            request_arrived_at: None,
             stopping: false,
             now,
         }
@@ -218,11 +225,36 @@ impl Groups {
         let replication = self.replication.as_deref_mut();
         match replication.map(|replication| replication.may_read(group, self.now)) {
             Some(Ok(())) => {
+                self.confirm([group])?;
                 self.has_checked_lease = self.is_clustered();
                 self.check_retirement_is_known(group)
             }
             _ => Err(self.not_readable(group)),
         }
+    }
+
+    /// Resets what the last handler has left, before the handler of a request that arrived then.
+    #[inline(always)]
+    pub(super) fn begin_handler(&mut self, arrived_at: Nanos) {
+        (self.has_checked_lease, self.agenda.bottleneck) = (false, None);
+        if self.clock_may_stop && !planted::has(Bug::TrustStoppedClock) {
+            self.request_arrived_at = Some(arrived_at);
+        }
+    }
+
+    /// **Rule (stopped clock).** Makes the request wait until heartbeats have confirmed the leases of these groups. A
+    /// handler that would pass over an error of [`Groups::readable`] calls this first.
+    #[inline(always)]
+    pub(super) fn confirm(
+        &mut self,
+        groups: impl IntoIterator<Item = GroupOrdinal>,
+    ) -> Result<(), Refusal> {
+        let Some(arrived_at) = self.request_arrived_at else { return Ok(()) };
+        let Some(replication) = self.replication.as_deref_mut() else { return Ok(()) };
+        let waiting =
+            groups.into_iter().filter(|it| replication.needs_round(*it, arrived_at, self.now));
+        // `max` visits all groups, so that their rounds run at once.
+        waiting.max().map_or(Ok(()), |group| Err(Refusal::unconfirmed(group)))
     }
 
     #[cold]

@@ -66,7 +66,9 @@ pub(in crate::shard) fn handle(
             reply.partitions = page;
             reply.records.extend(next.into_iter().flat_map(u64::to_le_bytes));
         }
-        FeedRequest::Survey { scope, from } => super::survey::page(groups, scope, from, &mut reply),
+        FeedRequest::Survey { scope, from } => {
+            super::survey::page(groups, scope, from, &mut reply)?
+        }
         FeedRequest::Read { group, position, bytes_max } => {
             let group = partition(groups, group)?;
             groups.readable_as(group, Consistency::Within { millis: 0 })?;

@@ -5,12 +5,18 @@ use forebay_core::message::{FeedReply, IDLE_MARGIN_MICROS, Standing, Survey, Sur
 use forebay_storage::store::GroupOrdinal;
 
 use super::feed::describe;
+use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
 
 /// More would make the turn long for clients.
 const PAGE_PARTITIONS: usize = 512;
 
-pub(super) fn page(groups: &mut Groups, scope: SurveyScope, from: u64, reply: &mut FeedReply) {
+pub(super) fn page(
+    groups: &mut Groups,
+    scope: SurveyScope,
+    from: u64,
+    reply: &mut FeedReply,
+) -> Result<(), Refusal> {
     let found = led_in(groups, scope);
     let mut survey =
         Survey { serial: found.is_some().then_some(groups.now.0), ..Survey::default() };
@@ -20,6 +26,7 @@ pub(super) fn page(groups: &mut Groups, scope: SurveyScope, from: u64, reply: &m
     led.sort_unstable();
     survey.next = led.get(PAGE_PARTITIONS).map(|it| it.0);
     let vouches = scope == SurveyScope::Standings && !groups.clock.is_doubtful();
+    groups.confirm(led.iter().take(PAGE_PARTITIONS).filter(|_| vouches).map(|it| it.1))?;
     for (_, group) in led.into_iter().take(PAGE_PARTITIONS) {
         let is_loaded = groups.tables.table_of(group).is_some()
             && (!groups.needs_partition(group) || groups.load(group).is_ok());
@@ -34,6 +41,7 @@ pub(super) fn page(groups: &mut Groups, scope: SurveyScope, from: u64, reply: &m
         }
     }
     reply.records = serde_json::to_vec(&survey).expect("plain data serializes");
+    Ok(())
 }
 
 /// None if the changes are unknown.

@@ -80,7 +80,7 @@ impl Items {
         let served = match &request.step {
             ArchivedStep::Overdue { receipt_micros } => {
                 check_certificate(requests, caller)?;
-                Ok((self.overdue(groups, caller, receipt_micros.to_native()), None))
+                Ok((self.overdue(groups, caller, receipt_micros.to_native())?, None))
             }
             // **Rule (commit space).** The other steps end locks, and wait for a turn only after a slice of their own.
             ArchivedStep::Prepare(..) | ArchivedStep::Decide(_) | ArchivedStep::Read { .. }
@@ -180,9 +180,10 @@ impl Items {
         groups: &mut Groups,
         caller: Caller,
         receipt_micros: u64,
-    ) -> TransactReply {
+    ) -> Result<TransactReply, Refusal> {
         let mut used: Vec<GroupOrdinal> =
             groups.partitions.used_locks(&groups.store).map(|(group, _)| group).collect();
+        groups.confirm(used.iter().copied())?;
         used.retain(|it| groups.tables.table_of(*it).is_some() && groups.readable(*it).is_ok());
         let (mut attempts, mut is_behind, now_micros) = (Vec::new(), false, groups.unix_micros());
         // The sweeps start anywhere, because one request may not reach all partitions.
@@ -212,7 +213,7 @@ impl Items {
         let first = (now_micros / 1_000 * OVERDUE_MAX as u64).checked_rem(attempts.len() as u64);
         attempts.rotate_left(first.unwrap_or(0) as usize);
         attempts.truncate(OVERDUE_MAX);
-        TransactReply::Overdue { attempts, is_behind }
+        Ok(TransactReply::Overdue { attempts, is_behind })
     }
 }
 

@@ -316,7 +316,7 @@ impl Shard {
         let wait = self.wait_on_arrival(caller, frame.payload, is_gated);
         let Shard { items, groups, requests, .. } = self;
         items.begin_request(frame.payload.len(), None);
-        (groups.has_checked_lease, groups.agenda.bottleneck) = (false, None);
+        groups.begin_handler(now);
         // Fast paths: Gets and Puts are most of the load, so they look up their partition only
         // once, for both throttling and the handler.
         let outcome = match kind {
@@ -444,7 +444,7 @@ impl Shard {
         payload: &[u8],
         mut progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        (self.groups.has_checked_lease, self.groups.agenda.bottleneck) = (false, None);
+        self.groups.begin_handler(caller.arrived_at);
         if let Some(Progress::Audited(sender)) = progress.as_deref_mut() {
             return self.run_audited(caller, payload, std::mem::take(sender));
         }
@@ -531,6 +531,7 @@ impl Shard {
                 // the command must be served before the split.
                 self.read_coalesced();
                 let Shard { items, control, groups, requests, .. } = self;
+                groups.begin_handler(caller.arrived_at);
                 control.admin(groups, requests, &items.metering, caller, message(payload)?)
             }
             Kind::DescribeNode => {

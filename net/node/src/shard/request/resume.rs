@@ -54,6 +54,7 @@ impl Shard {
         payload: Payload<'_>,
         outcome: Result<Outcome, Refusal>,
     ) {
+        self.groups.request_arrived_at = None;
         if std::mem::take(&mut self.groups.has_checked_lease) {
             self.requests.note_leased(caller, &outcome);
         }
@@ -299,7 +300,8 @@ impl Shard {
     }
 
     /// Runs the requests that were waiting for a split which has finished or was abandoned. Requests may also wait for
-    /// the first election in a split's child group. Returns the time at which the next such wait expires, or None if
+    /// the first election in a split's child group, or for a round of heartbeats. Returns the time at which the next
+    /// wait for an election expires, or None if
     /// there is none.
     pub(in crate::shard) fn resume_fenced(&mut self) -> Option<Nanos> {
         let overdue_at = self.groups.expire_first_elections();
@@ -308,7 +310,10 @@ impl Shard {
         }
         let fenced = |wait| if let Wait::Fence(group) = wait { Some(group) } else { None };
         for group in self.requests.waiting.awaited(fenced) {
-            if self.groups.replica(group).is_splitting() || self.groups.expects_leader(group) {
+            if self.groups.replica(group).is_splitting()
+                || self.groups.expects_leader(group)
+                || self.groups.cluster().is_some_and(|it| it.awaits_round(group))
+            {
                 continue;
             }
             self.groups.tables.follow(&self.groups.store, group);

@@ -64,7 +64,7 @@ pub(in crate::shard) enum Wait {
     /// Space in the store. The write waits behind the earlier writes in this scheduler lane (the queue for one table
     /// and class of request).
     Stalled(Lane),
-    /// The end of this group's split, or the group's first election.
+    /// The end of this group's split, the group's first election, or a round of heartbeats that confirms its leader.
     Fence(GroupOrdinal),
     /// Log entries to be chosen and applied.
     Chosen(Mark),
