@@ -18,6 +18,7 @@
 //! [`PartitionRecord`](crate::routing::PartitionRecord) per partition. A table may therefore have
 //! more partitions than fit in a description: see [`TableRecord::describe`].
 
+mod deleted;
 mod extended;
 mod features;
 mod index_schema;
@@ -35,6 +36,7 @@ use crate::limits::{KEY_ATTRIBUTE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_NA
 use crate::liveness::Peer;
 use crate::paxos::{Az, CONFIGURATION_AT_BYTES_MAX, ConfigurationAt, MemberId};
 
+pub use deleted::DeletedBase;
 pub use extended::{ExtendedSettings, THROUGHPUT_UNITS_MAX, Throughput};
 pub use features::{
     Derived, FeatureState, Features, GLOBAL_INDEXES_MAX, Index, IndexKey, IndexProgress,

@@ -315,6 +315,38 @@ class Policies(Case):
         site.run("policies", "delete", "guard")
         becomes(None, plain.get_item, **read("zeta"))
 
+    def test_a_deleted_tables_stream_stays_under_its_last_policy_and_tags(self) -> None:
+        site, owner = self.site, self.site.owner
+        condition = {"StringEquals": {"aws:ResourceTag/team": "old"}}
+        by_tag = {"Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*", "Condition": condition}}
+        site.run("policies", "put", "old-team", site.file("old-team.json", json.dumps(by_tag)))
+        keys = {name: site.new_key(f"heir-{name}", "--read", "none") for name in ["old", "new"]}
+        keys["tagged"] = site.new_key("heir-tagged", "--policy", "old-team")
+        clients = {name: site.client(made, service="dynamodbstreams") for name, made in keys.items()}
+        stream, arns = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}, {}
+        for team in ["old", "new"]:
+            if arns:
+                owner.delete_table(TableName="heirs")
+            owner.create_table(**definition("heirs", StreamSpecification=stream, Tags=[{"Key": "team", "Value": team}]))
+            owner.get_waiter("table_exists").wait(TableName="heirs", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+            arns[team] = owner.describe_table(TableName="heirs")["Table"]["LatestStreamArn"]
+            principal = {"AWS": f"arn:aws:iam::123456789012:user/heir-{team}"}
+            actions = [f"dynamodb:{it}" for it in ["DescribeStream", "GetShardIterator", "GetRecords"]]
+            allow = {"Statement": {"Effect": "Allow", "Principal": principal, "Action": actions, "Resource": "*"}}
+            owner.put_resource_policy(ResourceArn=arns[team], Policy=json.dumps(allow))
+            becomes(None, clients[team].describe_stream, StreamArn=arns[team])
+
+        shard = clients["old"].describe_stream(StreamArn=arns["old"])["StreamDescription"]["Shards"][0]["ShardId"]
+        start = {"StreamArn": arns["old"], "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"}
+        iterator = clients["old"].get_shard_iterator(**start)["ShardIterator"]
+        for name, of_old, of_new in [("old", None, DENIED), ("tagged", None, DENIED), ("new", DENIED, None)]:
+            calls = [
+                functools.partial(clients[name].get_shard_iterator, **start),
+                functools.partial(clients[name].get_records, ShardIterator=iterator),
+                functools.partial(clients[name].describe_stream, StreamArn=arns["new"]),
+            ]
+            self.assertEqual([error_of(it) for it in calls], [of_old, of_old, of_new], name)
+
     def test_a_resource_policy_has_revisions_and_binds_to_its_table_and_principals(self) -> None:
         site, owner, arn = self.site, self.site.owner, {"ResourceArn": ARN.replace("orders", "shared")}
         guest, item = (

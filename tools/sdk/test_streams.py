@@ -3,7 +3,7 @@
 import time
 
 import boto3
-from support import Case, eventually, forebay, values
+from support import Case, definition, eventually, forebay, values
 
 
 def enabled(view):
@@ -56,6 +56,39 @@ class Streams(Case):
                 self.assertEqual((change["Keys"], change["StreamViewType"], record["awsRegion"]), (key, view, "eu-west-1"))
                 for name, image in [("OldImage", old), ("NewImage", new)]:
                     self.assertEqual(change.get(name), image if name in images else None)
+
+    def test_a_deleted_tables_stream_ends_with_its_last_write_and_shares_nothing_with_a_successor(self) -> None:
+        table = self.create(**enabled("NEW_IMAGE"))
+        name, arn = table.name, table.latest_stream_arn
+        iterators = [self.read(arn, shard)[1] for shard in self.shards(arn)]
+        with table.batch_writer() as batch:
+            for number in range(100):
+                batch.put_item(Item={"pk": f"old-{number}"})
+        table.delete()
+        self.fails("ResourceNotFoundException", "", self.client.describe_table, TableName=name)
+        self.assertEqual([it["StreamArn"] for it in self.streams.list_streams(TableName=name)["Streams"]], [arn])
+        self.client.create_table(**definition(name, "N", **enabled("KEYS_ONLY")))
+        self.client.put_item(TableName=name, Item={"pk": {"S": "new"}, "sk": {"N": "1"}})
+        successor = self.client.describe_table(TableName=name)["Table"]["LatestStreamArn"]
+
+        expected = sorted(f"old-{number}" for number in range(100))
+        shards = self.shards(arn, "DISABLED")
+        self.assertTrue(all("EndingSequenceNumber" in it["SequenceNumberRange"] for it in shards))
+        read = [self.read(arn, shard) for shard in shards]
+        self.assertEqual([iterator for _, iterator in read], [None] * len(shards))
+        self.assertEqual(sorted(it["dynamodb"]["NewImage"]["pk"]["S"] for page, _ in read for it in page), expected)
+        resumed = [record for it in iterators for record in self.streams.get_records(ShardIterator=it)["Records"]]
+        self.assertEqual(sorted(it["dynamodb"]["Keys"]["pk"]["S"] for it in resumed), expected)
+        self.assertEqual([it["dynamodb"]["Keys"]["pk"]["S"] for it in self.records(successor, 1)], ["new"])
+        first = self.streams.list_streams(TableName=name, Limit=1)
+        second = self.streams.list_streams(TableName=name, ExclusiveStartStreamArn=first["LastEvaluatedStreamArn"])
+        self.assertEqual([it["StreamArn"] for it in first["Streams"] + second["Streams"]], [successor, arn])
+
+        node = ["--node", self.dev.ready["native"]]
+        kept = forebay("tables", "delete", name, "--yes", *node).stdout.split("`")[1].split()[1:]
+        self.assertEqual([len(self.read(successor, it)[0]) for it in self.shards(successor, "DISABLED")].count(1), 1)
+        self.assertEqual(forebay(*kept, *node).returncode, 0)
+        self.fails("ResourceNotFoundException", "", self.streams.describe_stream, StreamArn=successor)
 
     def test_replaying_a_stream_across_a_split_gives_each_change_once_and_in_order(self):
         table = self.create(**enabled("NEW_IMAGE"))

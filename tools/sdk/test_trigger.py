@@ -238,10 +238,11 @@ class Triggers(Case):
         (directory / "release").touch()
         eventually(lambda: has_logged("ended later."))
 
-    def test_a_deleted_table_is_a_gap_and_ends_the_trigger_unless_it_returns(self):
+    def test_a_deleted_tables_last_changes_are_delivered_and_the_trigger_ends_unless_it_returns(self):
         process = self.start("--wait-for-table", "1s")
+        self.put("last", 0)
         self.table.delete()
-        self.assertEqual((process.wait(120), len(self.failures())), (1, 1))
+        self.assertEqual((process.wait(120), self.function.seen, len(self.failures())), (1, {"last": [0]}, 0))
         self.assertIn("waiting up to 1 s", forebay(*self.command, self.function.url, "--wait-for-table", "1s").stderr)
         self.assertEqual(forebay(*self.command, self.function.url, "--redeliver", "--failure-table", "misspelt").returncode, 2)
 

@@ -188,13 +188,16 @@ impl Call {
         request: Request,
         options: Options,
         namespace: Namespace,
-        caller: Option<(Caller<'_>, Origin)>,
+        mut caller: Option<(Caller<'_>, Origin)>,
     ) -> std::result::Result<Call, Response> {
-        let key = caller.as_ref().map(|it| &*it.0.principal);
         let mut ignored = Vec::new();
         let (operation, right) =
             operations::parse(&request.target, &request.body, options, namespace, &mut ignored)
                 .map_err(|error| error.response())?;
+        if let Some(((caller, _), (table, stream))) = caller.as_mut().zip(operation.stream()) {
+            caller.read_stream(table, stream);
+        }
+        let key = caller.as_ref().map(|it| &*it.0.principal);
         let operation = operations::await_stream(operation, &request, options);
         let invocation = match right {
             Some(Right::Write) => match key {

@@ -60,6 +60,13 @@ pub fn stored_micros(retention_micros: u64) -> u64 {
     retention_micros + iterator_lifetime_micros(retention_micros) * 5 / 3
 }
 
+/// The last part of the ARN of a stream that was [created](crate::table::Stream::created) then. Labels sort by time.
+#[must_use]
+pub fn label(created_micros: u64) -> String {
+    let time = crate::calendar::utc(created_micros / 1_000_000);
+    format!("{}.{:03}", time.trim_end_matches('Z'), created_micros / 1000 % 1000)
+}
+
 /// The entry in a stream table's row, unless that is a shard's own.
 #[must_use]
 pub fn entry_of<'a>(key: &[u8], value: &'a [u8]) -> Option<Entry<'a>> {

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::features::{DERIVED, read_json};
 use super::{
-    Derived, ExtendedSettings, FeatureState, Features, TableError, read_text, read_u64, to_json,
+    DeletedBase, Derived, ExtendedSettings, FeatureState, Features, TableError, read_text,
+    read_u64, to_json,
 };
 use crate::admission::Capacity;
 use crate::item::{Item, ItemRef, Map, MapRef, Value, ValueRef};
@@ -32,6 +33,7 @@ const TIME: &str = "unix_millis";
 const JOB: &str = "job";
 const HISTORY: &str = "history";
 const EXTENDED: &str = "extended";
+const DELETED_BASE: &str = "deleted_base";
 const FEATURES: &str = "features";
 const FEATURE_STATE: &str = "feature_state";
 
@@ -63,6 +65,8 @@ pub struct TableSettings {
     pub feature_state: FeatureState,
     /// What a derived table holds. Applications cannot change it.
     pub derived: Option<Derived>,
+    /// Set on a stream table that has outlived its base table. Applications cannot change it.
+    pub deleted_base: Option<Box<DeletedBase>>,
     /// Earlier releases drop it when they rewrite the settings, which changes only the table's description.
     pub history: SettingsHistory,
 }
@@ -87,6 +91,9 @@ pub struct SettingsHistory {
     /// The deleted table waits for nothing more, and its partitions may be gone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_drained: bool,
+    /// The deleted table's streams stay readable, so its partitions must deliver their last changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_stream: bool,
     /// `dev` has created the table, and no request has enabled its recovery.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_recovery_unrequested: bool,
@@ -191,6 +198,9 @@ impl TableSettings {
         if self.history != SettingsHistory::default() {
             settings = settings.with(HISTORY, to_json(&self.history).as_str());
         }
+        if let Some(base) = &self.deleted_base {
+            settings = settings.with(DELETED_BASE, to_json(base).as_str());
+        }
         if let Some(derived) = &self.derived {
             settings = derived.add_to(settings);
         }
@@ -233,6 +243,7 @@ impl TableSettings {
             imported_indexes: read_json(settings, IMPORTED)?,
             feature_state: read_json(settings, FEATURE_STATE)?,
             derived: read_json(settings, DERIVED)?,
+            deleted_base: read_json(settings, DELETED_BASE)?,
             history: read_json(settings, HISTORY)?,
         })
     }
@@ -262,6 +273,13 @@ mod tests {
             imported_indexes: ["by-city".to_owned()].into(),
             feature_state: FeatureState { revision: 9, ..FeatureState::default() },
             derived: Some(Derived { table: 4, created: 0, index: None, is_ready: true }),
+            deleted_base: Some(Box::new(DeletedBase {
+                name: "orders".to_owned(),
+                schema: crate::derived::schema(),
+                streams: Vec::new(),
+                revision: 9,
+                is_complete: true,
+            })),
             history: SettingsHistory { decreases: 2, ..SettingsHistory::default() },
         };
         for settings in [settings, TableSettings::default()] {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use forebay_core::calendar;
 use forebay_policy::{ACCOUNT, Action, Effect, Facts, Key, Policy, Question, Values, Who};
 
-use super::directory::{Resources, Tags};
+use super::directory::{Resources, StreamId, Tags};
 use super::session::{Claims, Source};
 use super::{Directory, Grants, KeyInfo, RetryIds, Rights};
 use crate::http::Request;
@@ -80,6 +80,11 @@ impl<'a> Caller<'a> {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.principal.name
+    }
+
+    /// Makes a deleted table's last policy and tags apply, if the request is for one of its streams.
+    pub(crate) fn read_stream(&mut self, table: &str, stream: StreamId<'_>) {
+        self.resources = self.resources.map(|it| it.of_deleted(table, stream).unwrap_or(it));
     }
 
     /// Whether the table or its streams have a policy.

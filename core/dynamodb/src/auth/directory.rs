@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock};
 
+use forebay_core::archive::retired_name;
 use forebay_policy::{ACCOUNT, Kind, Policy, Values};
 
 use super::decision::{Caller, Principal};
@@ -12,6 +13,7 @@ use super::{
     AccessKey, Change, Document, Entry, Grants, Issuer, KeyInfo, RetryIds, Rights, Role,
     SessionKeys,
 };
+use super::{DeletedStreams, TableTags};
 use crate::sts::IssuerKeys;
 
 /// **Rule (fail closed).** This stands in for a policy that is missing, or that this release cannot parse.
@@ -26,12 +28,53 @@ pub(crate) struct Resources {
     /// The policy of the table, and that of its streams.
     pub(super) policies: HashMap<String, [Option<Arc<Policy>>; 2]>,
     pub(super) tags: HashMap<String, Arc<Tags>>,
+    /// For each deleted table whose streams are left, by its entry's name: those streams, and what applies to them.
+    deleted: HashMap<String, Arc<(DeletedStreams, Arc<Resources>)>>,
+}
+
+/// How a request names a stream of its table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StreamId<'a> {
+    Label(&'a str),
+    OfTable(u64),
+}
+
+impl Resources {
+    /// What applies to this stream instead, if its table is deleted. A successor's policy and tags do not.
+    pub(super) fn of_deleted(&self, table: &str, stream: StreamId<'_>) -> Option<&Arc<Resources>> {
+        let found = match stream {
+            StreamId::OfTable(id) => self.deleted.get(&retired_name(id)),
+            StreamId::Label(label) => (self.deleted.values())
+                .find(|it| it.0.table == table && it.0.labels.iter().any(|it| it == label)),
+        };
+        found.filter(|it| it.0.table == table).map(|it| &it.1)
+    }
+
+    fn set_tags(&mut self, name: &str, entry: Option<&TableTags>) {
+        self.deleted.remove(name);
+        self.tags.remove(name);
+        let Some(TableTags { id, tags, deleted, .. }) = entry else { return };
+        let tags = Tags { is_deleted: deleted.is_some(), ..Tags::new(*id, tags) };
+        let Some(streams) = deleted.as_deref() else {
+            self.tags.insert(name.to_owned(), Arc::new(tags));
+            return;
+        };
+        let mut own = Resources::default();
+        own.tags.insert(streams.table.clone(), Arc::new(tags));
+        if let Some(policy) = &streams.policy {
+            own.policies
+                .insert(streams.table.clone(), [None, Some(compile(policy, Kind::Resource))]);
+        }
+        self.deleted.insert(name.to_owned(), Arc::new((streams.clone(), Arc::new(own))));
+    }
 }
 
 /// A table's tags, as policies see them.
 #[derive(Debug)]
 pub(crate) struct Tags {
     pub(crate) table_id: u64,
+    /// The table is deleted, so a table of its name may have another id.
+    pub(crate) is_deleted: bool,
     /// By key, in lower case. None if several keys differ only in case.
     values: BTreeMap<String, Option<String>>,
 }
@@ -45,7 +88,7 @@ impl Tags {
                 .and_modify(|it| *it = None)
                 .or_insert(Some(value.clone()));
         }
-        Tags { table_id, values }
+        Tags { table_id, is_deleted: false, values }
     }
 
     pub(crate) fn get(&self, key: &str) -> Values<'_> {
@@ -121,10 +164,9 @@ impl Directory {
                 ("issuer", _) => _ = self.issuers.remove(name),
                 ("table", entry) => self.set_resource(name, entry),
                 (_, Some(Entry::Tags(it))) => {
-                    let tags = Arc::new(Tags::new(it.id, &it.tags));
-                    Arc::make_mut(&mut self.resources).tags.insert(name.to_owned(), tags);
+                    Arc::make_mut(&mut self.resources).set_tags(name, Some(it))
                 }
-                ("tags", _) => _ = Arc::make_mut(&mut self.resources).tags.remove(name),
+                ("tags", _) => Arc::make_mut(&mut self.resources).set_tags(name, None),
                 (_, Some(Entry::SessionKeys(keys))) => self.session_keys = Some(keys.clone()),
                 (Entry::SESSION_KEYS, _) => self.session_keys = None,
                 _ => {}

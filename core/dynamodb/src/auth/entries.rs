@@ -39,6 +39,20 @@ pub struct TableTags {
     pub id: u64,
     /// The values, by key.
     pub tags: BTreeMap<String, String>,
+    /// Set if the table is deleted, and only its streams are left. `table` then is a name that no table can have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<Box<DeletedStreams>>,
+}
+
+/// The streams of a deleted table, which stay under its last policy and tags.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedStreams {
+    /// The name that the table had.
+    pub table: String,
+    /// The streams' labels.
+    pub labels: Vec<String>,
+    /// The streams' resource policy.
+    pub policy: Option<Document>,
 }
 
 /// What an operator has attached to a key or a role.

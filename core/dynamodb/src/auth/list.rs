@@ -54,7 +54,11 @@ impl Change {
             Some(Entry::Resource(it)) => it.document.text.len(),
             Some(Entry::Role(it, _)) => it.trust.text.len(),
             Some(Entry::Issuer(it)) => it.keys.len(),
-            Some(Entry::Tags(it)) => it.tags.iter().map(|it| it.0.len() + it.1.len()).sum(),
+            Some(Entry::Tags(it)) => {
+                let policy = it.deleted.as_ref().and_then(|it| it.policy.as_ref());
+                let tags = it.tags.iter().map(|it| it.0.len() + it.1.len());
+                tags.chain(policy.map(|it| it.text.len())).sum()
+            }
             _ => 0,
         } / 512
     }

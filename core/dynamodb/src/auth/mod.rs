@@ -37,10 +37,10 @@ pub use commands::{AccessAnswer, AccessCommand};
 pub use decision::Caller;
 pub(crate) use decision::{Authority, Origin, Principal, Reason};
 pub use directory::Directory;
-pub(crate) use directory::Tags;
+pub(crate) use directory::{StreamId, Tags};
 pub use entries::{
-    Document, Entry, Grants, Issuer, KeySource, NamedPolicy, Owner, Resource, ResourcePolicy, Role,
-    SESSION_SECONDS_MAX, SessionKeys, TableTags,
+    DeletedStreams, Document, Entry, Grants, Issuer, KeySource, NamedPolicy, Owner, Resource,
+    ResourcePolicy, Role, SESSION_SECONDS_MAX, SessionKeys, TableTags,
 };
 pub use explain::Explanation;
 pub use forebay_policy::{ACCOUNT, Kind as PolicyKind, Policy};

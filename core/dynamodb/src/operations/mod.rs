@@ -187,6 +187,11 @@ pub(crate) trait Operation: Debug + Send {
         asker.ask_for_tables(self, |need| need)
     }
 
+    /// The stream that the operation reads, with its table's name.
+    fn stream(&self) -> Option<(&str, crate::auth::StreamId<'_>)> {
+        None
+    }
+
     /// Fails, or goes on without the table at this index of [`Operation::table_names`] and removes it there.
     fn lookup_failed(&mut self, _index: usize, error: Error) -> Result<()> {
         Err(error)

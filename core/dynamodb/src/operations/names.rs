@@ -1,8 +1,8 @@
 //! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing,
 //! except among the [replicas](super::own_replica) of a global table.
 
-use forebay_core::calendar::utc;
 use forebay_core::derived;
+pub(super) use forebay_core::derived::stream::label as stream_label;
 use forebay_core::limits::{TABLE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MIN};
 use forebay_core::transaction::HOME_TABLE;
 
@@ -35,12 +35,6 @@ impl Context {
 
 pub(super) fn table_arn(region: &str, name: &str) -> String {
     format!("arn:aws:dynamodb:{region}:000000000000:table/{name}")
-}
-
-/// The time at which a stream was enabled, such as `2015-05-11T21:21:33.291`. It is unique in its table.
-pub(super) fn stream_label(created_micros: u64) -> String {
-    let time = utc(created_micros / 1_000_000);
-    format!("{}.{:03}", time.trim_end_matches('Z'), created_micros / 1000 % 1000)
 }
 
 /// The name in `arn:PARTITION:dynamodb:REGION:ACCOUNT:table/NAME`.

@@ -259,7 +259,9 @@ impl Asking<'_> {
         let record = asker.context.tables.iter().find(|it| it.name == need.table);
         match asker.authority.tags(need.table) {
             _ if need.table == "*" => Values::Absent,
-            Some(Some(tags)) if record.is_none_or(|it| it.id.0 == tags.table_id) => {
+            Some(Some(tags))
+                if tags.is_deleted || record.is_none_or(|it| it.id.0 == tags.table_id) =>
+            {
                 asker.tagged_table_id.set(Some(tags.table_id));
                 tags.get(key)
             }

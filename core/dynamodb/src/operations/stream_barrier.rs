@@ -74,7 +74,9 @@ impl Operation for Barrier {
     fn lookup_failed(&mut self, index: usize, error: Error) -> Result<()> {
         match self.hash_first {
             None => self.read.lookup_failed(index, error),
-            Some(_) if self.is_required => Err(error),
+            Some(_) if self.is_required && error.exception != Exception::ResourceNotFound => {
+                Err(error)
+            }
             Some(_) => Ok(()),
         }
     }

@@ -1,16 +1,16 @@
 //! DescribeStream: the stream from its table's settings, and then its shards from the stream table.
 
 use forebay_core::derived::stream::{Shard, ShardId, shards_key};
-use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::table::{KeyAttribute, Stream};
 use serde_json::{Value, json};
 
 use super::stream_names::{StreamName, read_shard_id, sequence_number, shard_name};
-use super::stream_table::{RowQuery, Rows, StreamClock, find_stream};
-use super::table_description::{Table, describe_request};
+use super::stream_table::{RowQuery, Rows, StreamSearch};
+use super::table_description::Table;
 use super::{Context, Next, Operation, Parsed};
-use crate::error::Result;
+use crate::auth::StreamId;
+use crate::error::{Error, Result};
 use crate::json::Params;
 use crate::native::NativeReply;
 
@@ -19,15 +19,11 @@ const ROWS_AT_ONCE: u32 = 256;
 
 #[derive(Debug, Default)]
 struct DescribeStream {
-    name: StreamName,
+    search: StreamSearch,
     limit: usize,
     start_after: Option<ShardId>,
     /// From `ShardFilter`.
     children_of: Option<ShardId>,
-    found: Option<(Table, Stream)>,
-    clock: StreamClock,
-    /// Set once the stream is found.
-    stream_table: Option<String>,
     shards: Vec<Shard>,
 }
 
@@ -42,7 +38,13 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         filter.reject_unread()?;
     }
     params.finish()?;
-    Ok(Box::new(DescribeStream { name, limit, start_after, children_of, ..Default::default() }))
+    Ok(Box::new(DescribeStream {
+        search: StreamSearch::new(name),
+        limit,
+        start_after,
+        children_of,
+        ..Default::default()
+    }))
 }
 
 fn status(table: &Table, stream: &Stream) -> &'static str {
@@ -83,11 +85,11 @@ impl DescribeStream {
             "CreationRequestDateTime": (stream.created / 1000) as f64 / 1e3,
             "KeySchema": table.record.schema.keys().zip(["HASH", "RANGE"]).map(element).collect::<Value>(),
             "Shards": self.shards.iter().take(self.limit).map(shard_to_json).collect::<Value>(),
-            "StreamArn": context.stream_arn(&self.name.table, stream.created),
-            "StreamLabel": self.name.label,
+            "StreamArn": context.stream_arn(&self.search.name.table, stream.created),
+            "StreamLabel": self.search.name.label,
             "StreamStatus": status(table, stream),
             "StreamViewType": stream.view.name(),
-            "TableName": self.name.table,
+            "TableName": self.search.name.table,
         });
         if self.shards.len() > self.limit {
             description["LastEvaluatedShardId"] = json!(shard_name(self.shards[self.limit - 1].id));
@@ -98,35 +100,41 @@ impl DescribeStream {
 
 impl Operation for DescribeStream {
     fn table_names(&self) -> &[String] {
-        self.stream_table.as_slice()
+        self.search.stream_table.as_slice()
     }
 
     fn resources(&self) -> &[String] {
-        std::slice::from_ref(&self.name.table)
+        std::slice::from_ref(&self.search.name.table)
+    }
+
+    fn stream(&self) -> Option<(&str, StreamId<'_>)> {
+        Some(self.search.id())
+    }
+
+    fn lookup_failed(&mut self, _: usize, error: Error) -> Result<()> {
+        Err(self.search.lookup_error(error))
     }
 
     fn start(&mut self, context: &Context) -> Result<Next> {
-        Ok(match &self.found {
-            None => describe_request(&self.name.table),
+        Ok(match &self.search.found {
+            None => self.search.start(),
             Some((_, stream)) => self.query(context, stream, None),
         })
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let Some((table, stream)) = &self.found else {
-            let (table, stream) = find_stream(context, reply, &self.name)?;
-            // The stream table may not exist yet, and some partitions have no shard.
-            if table.settings.feature_state.applied < stream.created {
-                return Ok(self.respond(context, &table, &stream));
-            }
-            self.clock = StreamClock::read(context, reply);
-            self.found = Some((table, stream));
-            self.stream_table = Some(stream_table_name(&self.name.table));
-            return Ok(Next::Resolve);
+        let Some((table, stream)) = &self.search.found else {
+            let next = self.search.reply(context, reply)?;
+            return Ok(match &self.search.found {
+                Some((table, stream)) if self.search.is_enabling() => {
+                    self.respond(context, table, stream)
+                }
+                _ => next,
+            });
         };
-        let rows = Rows::read(context, reply, &self.name.table)?;
+        let rows = Rows::read(context, reply, &self.search.name.table)?;
         let is_wanted = |shard: &Shard| {
-            !self.clock.has_expired(shard, context)
+            !self.search.clock.has_expired(shard, context)
                 && self.children_of.is_none_or(|id| shard.parent == Some(id))
         };
         self.shards.extend(rows.shards()?.into_iter().filter(is_wanted));

@@ -7,16 +7,14 @@ use forebay_core::derived::stream::{
     Entry, ITERATOR_LIFETIME_MICROS, RETENTION_MICROS, Shard, ShardId, entries_from, records_key,
     shards_key,
 };
-use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
-use forebay_core::table::Stream;
 use serde_json::json;
 
 use super::stream_expiry::ExpirySearch;
 use super::stream_names::{ShardIterator, StreamName, read_sequence_number, read_shard_id};
-use super::stream_table::{RowQuery, Rows, StreamClock, find_stream};
-use super::table_description::{Table, describe_request};
+use super::stream_table::{RowQuery, Rows, StreamSearch};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::StreamId;
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{NativeReply, unreadable};
@@ -35,13 +33,9 @@ enum Start {
 
 #[derive(Debug)]
 struct GetShardIterator {
-    name: StreamName,
+    search: StreamSearch,
     shard_id: ShardId,
     start: Start,
-    found: Option<(Table, Stream)>,
-    clock: StreamClock,
-    /// Set once the stream is found.
-    stream_table: Option<String>,
     /// Set while the last record is being read.
     shard: Option<Shard>,
     /// The shard has expired, or never existed.
@@ -86,12 +80,9 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     };
     let shard_id = shard_id.expect("it is required");
     Ok(Box::new(GetShardIterator {
-        name,
+        search: StreamSearch::new(name),
         shard_id,
         start,
-        found: None,
-        clock: StreamClock::default(),
-        stream_table: None,
         shard: None,
         is_unlisted: false,
         entries: Vec::new(),
@@ -137,9 +128,11 @@ impl GetShardIterator {
         (time, after_micros): (u64, u64),
         context: &Context,
     ) -> Result<()> {
-        let horizon_micros = self.clock.horizon_micros(context).max(self.deleted_before_micros);
+        let horizon_micros =
+            self.search.clock.horizon_micros(context).max(self.deleted_before_micros);
         // Earlier releases left no stub, so an older shard may lack its first records.
-        let age_micros = self.clock.now_micros(context).saturating_sub(shard.id.opened_micros);
+        let age_micros =
+            self.search.clock.now_micros(context).saturating_sub(shard.id.opened_micros);
         let is_intact = age_micros <= RETENTION_MICROS + ITERATOR_LIFETIME_MICROS;
         let ends = [is_intact.then_some(shard.id.opened_micros), shard.closed_micros];
         let is_known = self.entries.iter().chain(&ends).flatten().any(|it| it.abs_diff(time) <= 1);
@@ -156,49 +149,57 @@ impl GetShardIterator {
 
 impl Operation for GetShardIterator {
     fn table_names(&self) -> &[String] {
-        self.stream_table.as_slice()
+        self.search.stream_table.as_slice()
     }
 
     fn resources(&self) -> &[String] {
-        std::slice::from_ref(&self.name.table)
+        std::slice::from_ref(&self.search.name.table)
     }
 
     fn stream_group(&self) -> Option<u64> {
         Some(self.shard_id.group)
     }
 
+    fn stream(&self) -> Option<(&str, StreamId<'_>)> {
+        Some(self.search.id())
+    }
+
+    fn lookup_failed(&mut self, _: usize, error: Error) -> Result<()> {
+        Err(self.search.lookup_error(error))
+    }
+
     fn start(&mut self, context: &Context) -> Result<Next> {
-        let Some((_, stream)) = &self.found else { return Ok(describe_request(&self.name.table)) };
+        let Some((_, stream)) = &self.search.found else { return Ok(self.search.start()) };
         let partition_key = &shards_key(stream.created);
         let sort_key = Some(SortKeyCondition::Equal(self.shard_id.to_bytes().to_vec()));
         Ok(RowQuery { partition_key, sort_key, ..RowQuery::default() }.send(&context.tables[0]))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let Some((table, stream)) = &self.found else {
-            self.clock = StreamClock::read(context, reply);
-            self.found = Some(find_stream(context, reply, &self.name)?);
-            self.stream_table = Some(stream_table_name(&self.name.table));
-            return Ok(Next::Resolve);
+        let Some((table, stream)) = &self.search.found else {
+            return self.search.reply(context, reply);
         };
-        let rows = Rows::read(context, reply, &self.name.table)?;
+        let rows = Rows::read(context, reply, &self.search.name.table)?;
         let shard = match self.shard {
             Some(shard) => shard,
-            None => match rows.shards()?.pop().filter(|it| !self.clock.has_expired(it, context)) {
-                Some(shard) => shard,
-                None if matches!(self.start, Start::At(_) | Start::After(_)) => {
-                    self.is_unlisted = true;
-                    Shard {
-                        stream: stream.created,
-                        id: self.shard_id,
-                        parent: None,
-                        closed_micros: None,
+            None => {
+                match rows.shards()?.pop().filter(|it| !self.search.clock.has_expired(it, context))
+                {
+                    Some(shard) => shard,
+                    None if matches!(self.start, Start::At(_) | Start::After(_)) => {
+                        self.is_unlisted = true;
+                        Shard {
+                            stream: stream.created,
+                            id: self.shard_id,
+                            parent: None,
+                            closed_micros: None,
+                        }
                     }
+                    None => return Err(no_shard()),
                 }
-                None => return Err(no_shard()),
-            },
+            }
         };
-        let horizon_micros = self.clock.horizon_micros(context);
+        let horizon_micros = self.search.clock.horizon_micros(context);
         let after_micros = match self.start {
             Start::TrimHorizon => None,
             Start::AfterExpired => {
@@ -214,7 +215,9 @@ impl Operation for GetShardIterator {
             }
             // The request's time of arrival is rounded down to a second.
             Start::AtTimestamp(time)
-                if time >= context.now_micros.max(self.clock.now_micros(context)) + 1_000_000 =>
+                if time
+                    >= context.now_micros.max(self.search.clock.now_micros(context))
+                        + 1_000_000 =>
             {
                 return Err(Error::validation("Invalid Timestamp: it is in the future"));
             }
@@ -278,7 +281,7 @@ impl Operation for GetShardIterator {
             _ => false,
         };
         let iterator = ShardIterator {
-            table: self.name.table.clone(),
+            table: self.search.name.table.clone(),
             table_ids: [table.record.id.0, context.tables[0].id.0],
             view: stream.view,
             shard: shard.id,
@@ -286,7 +289,7 @@ impl Operation for GetShardIterator {
             after_micros,
             issued_micros: context.now_micros,
             is_at_record: rows.payloads.iter().any(is_at) || self.entries.contains(&after_micros),
-            clock: self.clock,
+            clock: self.search.clock,
         };
         let mut response = json!({ "ShardIterator": iterator.encode() });
         if let Some(search) = &self.expiry {

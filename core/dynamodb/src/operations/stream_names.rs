@@ -14,14 +14,19 @@ use crate::json::Params;
 /// Added to a timestamp, so that every sequence number has DynamoDB's minimum of 21 digits, and no leading zero.
 const SEQUENCE_BASE: u128 = 10_u128.pow(20);
 
-/// The parts of a stream's ARN. They sort as ListStreams does.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The parts of a stream's ARN.
+#[derive(Clone, Debug, Default)]
 pub(super) struct StreamName {
     pub(super) table: String,
     pub(super) label: String,
 }
 
 impl StreamName {
+    /// Its place in ListStreams, which puts a table's newest stream first.
+    pub(super) fn order(&self) -> (&str, std::cmp::Reverse<&str>) {
+        (&self.table, std::cmp::Reverse(&self.label))
+    }
+
     /// Reads an optional ARN.
     pub(super) fn read(params: &mut Params<'_>, parameter: &str) -> Result<Option<StreamName>> {
         let Some(arn) = params.sized_text(parameter, 37..=1024)? else { return Ok(None) };

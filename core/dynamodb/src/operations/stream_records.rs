@@ -5,13 +5,15 @@ use forebay_core::derived::stream_table_name;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
+use forebay_core::table::{DeletedBase, KeySchema};
 use serde_json::json;
 
 use super::stream_iterator::{rolled_back, trimmed};
 use super::stream_names::{ShardIterator, sequence_number};
-use super::stream_table::{RowQuery, Rows, StreamClock};
+use super::stream_table::{RowQuery, Rows, StreamClock, not_routed_yet, read_deleted};
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::StreamId;
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params};
 use crate::native::{self, NativeReply, unreadable};
@@ -21,8 +23,12 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 
 #[derive(Debug)]
 struct GetRecords {
-    /// The table and its stream table.
-    table_names: [String; 2],
+    /// The table and its stream table; only the latter once the table is known to be deleted.
+    table_names: Vec<String>,
+    /// The key of a deleted table.
+    deleted_schema: Option<KeySchema>,
+    /// The next reply tells whether the table is deleted, and its stream kept.
+    awaits_deleted: bool,
     iterator: ShardIterator,
     limit: u32,
     /// The timestamp that the first row must have, until that row is read.
@@ -41,9 +47,11 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         let message = format!("GetRecords was called with a Limit of more than {RECORDS_MAX}");
         return Err(Error::new(Exception::LimitExceeded, message));
     }
-    let table_names = [iterator.table.clone(), stream_table_name(&iterator.table)];
+    let table_names = vec![iterator.table.clone(), stream_table_name(&iterator.table)];
     Ok(Box::new(GetRecords {
         table_names,
+        deleted_schema: None,
+        awaits_deleted: false,
         iterator,
         limit: limit as u32,
         expected_micros: None,
@@ -61,13 +69,15 @@ impl GetRecords {
         let partition_key = &records_key(self.iterator.shard);
         let limit = self.limit + u32::from(self.expected_micros.is_some());
         RowQuery { partition_key, sort_key, descending: false, limit, resume }
-            .send(&context.tables[1])
+            .send(&context.tables[self.table_names.len() - 1])
     }
 
     fn record_to_json(&self, context: &Context, record: &Record<'_>) -> Result<Vec<u8>> {
-        let mut key = Vec::new();
+        let (mut key, schema) = (Vec::new(), self.deleted_schema.as_ref());
         KeyRef::validate(record.key)
-            .and_then(|encoded| context.tables[0].schema.write_key(encoded, &mut key))
+            .and_then(|encoded| {
+                schema.unwrap_or(&context.tables[0].schema).write_key(encoded, &mut key)
+            })
             .map_err(|_| unreadable())?;
         let key = ItemRef::trusted(&key);
         let mut change = ObjectWriter::new();
@@ -109,7 +119,18 @@ impl Operation for GetRecords {
     }
 
     fn resources(&self) -> &[String] {
-        &self.table_names[..1]
+        std::slice::from_ref(&self.iterator.table)
+    }
+
+    fn stream(&self) -> Option<(&str, StreamId<'_>)> {
+        Some((&self.iterator.table, StreamId::OfTable(self.iterator.table_ids[0])))
+    }
+
+    fn lookup_failed(&mut self, _: usize, error: Error) -> Result<()> {
+        match self.deleted_schema {
+            None if error.exception == Exception::ResourceNotFound => Ok(()),
+            _ => Err(not_routed_yet(error)),
+        }
     }
 
     fn stream_group(&self) -> Option<u64> {
@@ -124,14 +145,20 @@ impl Operation for GetRecords {
             let message = "Iterator expired: a shard iterator is valid for 15 minutes, or for half of a shorter retention";
             return Err(Error::new(Exception::ExpiredIterator, message));
         }
-        if !context.tables.iter().map(|table| table.id.0).eq(self.iterator.table_ids) {
-            return Err(Error::not_found());
+        let ids = self.iterator.table_ids;
+        let is_deleted = self.deleted_schema.is_some();
+        if !context.tables.iter().map(|table| &table.id.0).eq(&ids[usize::from(is_deleted)..]) {
+            if is_deleted {
+                return Err(Error::not_found());
+            }
+            self.awaits_deleted = true;
+            return Ok(describe_request(&DeletedBase::stream_table_name(ids[0])));
         }
         let iterator = &mut self.iterator;
         iterator.is_at_record &=
             iterator.after_micros >= Some(iterator.clock.horizon_micros(context));
         self.expected_micros = iterator.after_micros.filter(|_| iterator.is_at_record);
-        self.awaits_clock = iterator.clock.lags();
+        self.awaits_clock = iterator.clock.lags() && !is_deleted;
         Ok(if self.awaits_clock {
             describe_request(&self.iterator.table)
         } else {
@@ -140,6 +167,15 @@ impl Operation for GetRecords {
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        if std::mem::take(&mut self.awaits_deleted) {
+            // The caller's right is to the iterator's name, which a client can edit.
+            let table = read_deleted(reply)?.filter(|it| it.record.name == self.iterator.table);
+            let record = table.ok_or_else(Error::not_found)?.record;
+            self.table_names = vec![DeletedBase::stream_table_name(record.id.0)];
+            self.iterator.clock = StreamClock::read(context, reply);
+            self.deleted_schema = Some(record.schema);
+            return Ok(Next::Resolve);
+        }
         if std::mem::take(&mut self.awaits_clock) {
             if Table::from_reply(reply, &self.iterator.table).is_ok() {
                 self.iterator.clock = StreamClock::read(context, reply);

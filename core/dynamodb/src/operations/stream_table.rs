@@ -3,16 +3,21 @@
 use forebay_core::derived::stream::{
     CLOCK_LAG_MICROS_MAX, RETENTION_MICROS, Shard, iterator_lifetime_micros,
 };
+use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
+use forebay_core::ids::TableId;
 use forebay_core::message::{ArchivedSettingsReply, Kind, SettingsReply};
-use forebay_core::table::{Stream, TableRecord, TableSettings, from_json};
+use forebay_core::table::{
+    DeletedBase, FeatureState, Stream, TableRecord, TableSettings, from_json,
+};
 use serde::{Deserialize, Serialize};
 
 use super::names::stream_label;
 use super::page_request::PageRequest;
 use super::stream_names::StreamName;
-use super::table_description::Table;
+use super::table_description::{Table, describe_request};
 use super::{Context, Next};
+use crate::auth::StreamId;
 use crate::error::{Error, Exception, Result};
 use crate::native::{self, NativeReply, unreadable};
 
@@ -73,22 +78,107 @@ impl StreamClock {
     }
 }
 
-/// Reads the reply to a [`describe_request`](super::table_description::describe_request) for the stream's table.
-pub(super) fn find_stream(
-    context: &Context,
-    reply: &NativeReply,
-    name: &StreamName,
-) -> Result<(Table, Stream)> {
-    let table = Table::from_reply(reply, &name.table)?;
-    let found = StreamClock::read(context, reply)
-        .readable_streams(&table, context)
-        .find(|it| stream_label(it.created) == name.label);
-    let stream = found.ok_or_else(|| {
-        let arn = format!("{}/stream/{}", context.table_arn(&name.table), name.label);
+/// Reads a reply with the settings of a kept stream table. Returns the deleted table, as far as its streams need it. None
+/// if there is no such stream table.
+pub(super) fn read_deleted(reply: &NativeReply) -> Result<Option<Table>> {
+    let Table { record, settings, .. } = match Table::from_reply(reply, "") {
+        // A leader that keeps no streams finds the name invalid.
+        Err(it) if [Exception::ResourceNotFound, Exception::Validation].contains(&it.exception) => {
+            return Ok(None);
+        }
+        table => table?,
+    };
+    let Some((base, derived)) = settings.deleted_base.zip(settings.derived) else {
+        return Ok(None);
+    };
+    let DeletedBase { name, schema, streams, revision, is_complete } = *base;
+    let applied = revision - u64::from(!is_complete);
+    let feature_state = FeatureState { revision, applied, streams, ..FeatureState::default() };
+    Ok(Some(Table::new(
+        TableRecord { id: TableId(derived.table), name, schema, ..record },
+        TableSettings { feature_state, ..TableSettings::default() },
+    )))
+}
+
+/// The error for a stream table that the system group has just shown, and that MemDS lacks under this name. A consumer
+/// would take `ResourceNotFoundException` for the end of the stream.
+pub(super) fn not_routed_yet(error: Error) -> Error {
+    match error.exception {
+        Exception::ResourceNotFound => Error::new(
+            Exception::ServiceUnavailable,
+            "The stream's route has not reached this router yet",
+        ),
+        _ => error,
+    }
+}
+
+/// Finds a stream by its ARN: first in the table of that name, and then among the deleted tables.
+#[derive(Debug, Default)]
+pub(super) struct StreamSearch {
+    pub(super) name: StreamName,
+    pub(super) found: Option<(Table, Stream)>,
+    pub(super) clock: StreamClock,
+    /// The stream table's name, once the stream is found.
+    pub(super) stream_table: Option<String>,
+    is_among_deleted: bool,
+}
+
+impl StreamSearch {
+    pub(super) fn new(name: StreamName) -> StreamSearch {
+        StreamSearch { name, ..StreamSearch::default() }
+    }
+
+    pub(super) fn id(&self) -> (&str, StreamId<'_>) {
+        (&self.name.table, StreamId::Label(&self.name.label))
+    }
+
+    pub(super) fn start(&mut self) -> Next {
+        self.is_among_deleted = false;
+        describe_request(&self.name.table)
+    }
+
+    /// Returns the next request, or [`Next::Resolve`] once the stream is found.
+    pub(super) fn reply(&mut self, context: &Context, reply: &NativeReply) -> Result<Next> {
+        let StreamName { table: name, label } = &self.name;
+        let table = match self.is_among_deleted {
+            true => read_deleted(reply)?.filter(|it| it.record.name == *name),
+            false => match Table::from_reply(reply, name) {
+                Err(error) if error.exception == Exception::ResourceNotFound => None,
+                table => Some(table?),
+            },
+        };
+        self.clock = StreamClock::read(context, reply);
+        self.found = table.and_then(|table| {
+            let mut streams = self.clock.readable_streams(&table, context);
+            let stream = streams.find(|it| stream_label(it.created) == *label);
+            drop(streams);
+            Some((table, stream?))
+        });
+        if let Some((table, _)) = &self.found {
+            self.stream_table = Some(match self.is_among_deleted {
+                true => DeletedBase::stream_table_name(table.record.id.0),
+                false => stream_table_name(name),
+            });
+            return Ok(Next::Resolve);
+        }
+        if !std::mem::replace(&mut self.is_among_deleted, true) {
+            return Ok(describe_request(&DeletedBase::lookup_name(name, label)));
+        }
+        let arn = format!("{}/stream/{label}", context.table_arn(name));
         let message = format!("Requested resource not found: Stream: {arn} not found");
-        Error::new(Exception::ResourceNotFound, message)
-    })?;
-    Ok((table, stream))
+        Err(Error::new(Exception::ResourceNotFound, message))
+    }
+
+    /// Whether the stream is found, but its stream table may not exist yet, and some partitions have no shard.
+    pub(super) fn is_enabling(&self) -> bool {
+        let found = self.found.as_ref();
+        found.is_some_and(|(table, stream)| table.settings.feature_state.applied < stream.created)
+    }
+
+    /// The error for a failed lookup of the stream table.
+    pub(super) fn lookup_error(&self, error: Error) -> Error {
+        if self.is_enabling() { error } else { not_routed_yet(error) }
+    }
 }
 
 /// A strongly consistent Query of a stream table.

@@ -22,7 +22,12 @@ fn guards(listed: Option<(u64, Tags<'_>)>) -> [Directory; 2] {
             let statement =
                 json!({ "Effect": effect, "Action": "*", "Resource": "*", "Condition": condition });
             let tags = listed.map(|(id, tags)| {
-                Entry::Tags(TableTags { table: "things".to_owned(), id, tags: owned(tags) })
+                Entry::Tags(TableTags {
+                    table: "things".to_owned(),
+                    id,
+                    tags: owned(tags),
+                    deleted: None,
+                })
             });
             directory(
                 [policy(statement), Entry::Key(app(rights), attached())].into_iter().chain(tags),
@@ -115,7 +120,12 @@ fn a_call_that_tags_have_allowed_names_its_table_by_id() {
     let condition = json!({ "StringEqualsIfExists": { "aws:ResourceTag/owner": "a" } });
     let statement =
         json!({ "Effect": "Allow", "Action": "*", "Resource": "*", "Condition": condition });
-    let tags = TableTags { table: "things".to_owned(), id: 7, tags: owned(&[("owner", "a")]) };
+    let tags = TableTags {
+        table: "things".to_owned(),
+        id: 7,
+        tags: owned(&[("owner", "a")]),
+        deleted: None,
+    };
     let guard = directory([policy(statement), Entry::Key(app(&[]), attached()), Entry::Tags(tags)]);
     let restore = json!({ "SourceTableName": "things", "TargetTableName": "copy", "UseLatestRestorableTime": true });
     let mut script = begin(&guard, "RestoreTableToPointInTime", &restore, None);

@@ -62,13 +62,18 @@ impl SystemState {
         let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
         let known = read(key, item).ok_or(malformed)?;
         self.context.audit.load_carried(ItemRef::trusted(item));
-        if let Known::Table(TableRecord { id, .. })
-        | Known::InlineTable(TableDescription { id, .. }) = &known
+        if let Known::Table(TableRecord { id, name, .. })
+        | Known::InlineTable(TableDescription { id, name, .. }) = &known
         {
             if KeyRef::trusted(key).partition_key() == retired_name(id.0).as_bytes() {
                 self.catalog.retired.insert(*id);
             }
-            if let Some((record, ..)) = loading.tables.get(id) {
+            if let Some((record, settings, ..)) = loading.tables.get(id) {
+                // A deleted table's stream table is moved in the same way, and its new item counts.
+                if settings.deleted_base.is_some() {
+                    loading.half_retired.push((*id, name.clone()));
+                    return Ok((1, None));
+                }
                 loading.half_retired.push((*id, record.name.clone()));
             }
         }
@@ -142,6 +147,7 @@ impl SystemState {
                 self.notices.begin(id, now);
             }
             self.deriving.note(id, &settings);
+            self.kept_streams.insert(id, &settings);
             self.catalog.insert(Table { record, settings, partitions, logged: status });
             if is_inline {
                 self.migrate(id);

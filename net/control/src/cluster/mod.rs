@@ -260,11 +260,13 @@ pub struct SystemState {
     /// The archive's settings, and the reports of the nodes' *archivers*, which are the services that write to the
     /// archive.
     pub archiving: Archiving,
-    /// Deleted tables whose partitions the archive or transactions still need.
+    /// Deleted tables whose partitions the archive, their streams or transactions still need.
     pub lingering: Lingering,
     /// The progress of creating and deleting derived tables, which are the internal tables that hold indexes and
     /// streams.
     pub deriving: Deriving,
+    /// The streams of deleted tables.
+    pub kept_streams: tables::kept_streams::KeptStreams,
     loading: Option<Loading>,
     /// All tables and their partitions.
     pub catalog: Catalog,
@@ -291,6 +293,7 @@ impl SystemState {
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
             lingering: Lingering::default(),
             deriving: Deriving::new(begin.random_seed),
+            kept_streams: Default::default(),
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
             placement: Placement::new(begin.replace_after_nanos),
@@ -321,15 +324,7 @@ impl SystemState {
     /// loop. The function returns at once unless [`SystemState::is_busy`] is true or [`SystemState::wake_at`] is due.
     /// So each kind of background work must be reported by one of those two functions.
     pub fn work(&mut self, now: Nanos) {
-        if !self.is_busy() && self.wake_at().is_none_or(|at| now < at) {
-            return;
-        }
-        // Background work waits while a request's audit record is pending. Otherwise the record would be attached to a
-        // background write instead of the request's own write.
-        if self.is_loading()
-            || !self.context.writes.is_empty()
-            || self.context.audit.request.is_some()
-        {
+        if !self.is_busy() && self.wake_at().is_none_or(|at| now < at) || !self.may_work() {
             return;
         }
         self.derive_some(now);
@@ -340,6 +335,12 @@ impl SystemState {
         self.drain_home(now);
         self.ask_some(now);
         self.notices.send_due(&mut self.context, &self.catalog, now);
+    }
+
+    /// Background work waits while a request's audit record is pending. Otherwise the record would be attached to a
+    /// background write instead of the request's own write.
+    fn may_work(&self) -> bool {
+        !self.is_loading() && self.context.writes.is_empty() && self.context.audit.request.is_none()
     }
 
     /// Whether [`SystemState::work`] has more to do right away.

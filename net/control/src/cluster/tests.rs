@@ -168,7 +168,7 @@ impl World {
                 self.measure(|world| world.state.answered(table, None, to, true));
             }
             Order::Retire { to, table } if !self.away.contains(&to) => {
-                self.state.partitions_retired(table, to)
+                self.state.partitions_retired(table, to, self.now)
             }
             Order::Retire { .. } | Order::Open { .. } => {}
             Order::Found { .. } | Order::Drop { .. } | Order::Capacity { .. } => {}

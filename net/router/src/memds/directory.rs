@@ -165,6 +165,8 @@ impl Directory {
             match read.filter(|read| read.id == id) {
                 Some(read) => {
                     let name = read.name.into_boxed_str();
+                    // A deleted table's stream table changes its name.
+                    names.remove(id, tables.remove(&id));
                     names.0.insert(name.as_bytes().into(), id);
                     tables.insert(id, Table { record: record.into(), name, by });
                 }

@@ -293,9 +293,10 @@ impl Coordinator {
 
     /// Returns the tables that need another look even if they do not change, and how soon.
     async fn round(&self, ids: &[u64]) -> Vec<(u64, Duration)> {
+        self.report_full_streams(ids).await;
         let with_config = |id: &u64| {
             let catalog = self.catalog.borrow();
-            let table = catalog.get(*id)?;
+            let table = catalog.get(*id).filter(|it| !it.is_kept_stream())?;
             Some((Rc::clone(table), catalog.config(table, self.options.limits)?))
         };
         let due = Vec::from_iter(ids.iter().filter_map(with_config));
@@ -331,6 +332,27 @@ impl Coordinator {
             Some((table.record.id.0, pause))
         });
         next.collect()
+    }
+
+    /// **Rule (free space).** Reports the streams of deleted tables that are on full disks. Their shards keep naming
+    /// them as changed, so a failure is made up for.
+    async fn report_full_streams(&self, ids: &[u64]) {
+        let is_kept =
+            |id: &u64| self.catalog.borrow().get(*id).is_some_and(|it| it.is_kept_stream());
+        let kept = Vec::from_iter(ids.iter().copied().filter(is_kept));
+        let leader = self.client.cluster.system_leader().filter(|_| !kept.is_empty());
+        let Some(leader) = leader else { return };
+        let is_complete = |found: &[Partition]| {
+            let by_table = by_table(found);
+            kept.iter().all(|id| by_table.get(id).is_some_and(|it| cover_all(it.iter().copied())))
+        };
+        let found = self.client.survey(&kept, is_complete).await;
+        let full = found.iter().filter(|it| it.status.as_ref().is_some_and(|it| it.is_disk_full));
+        for table in BTreeSet::from_iter(full.map(|it| it.table)) {
+            let progress = to_json(&Progress { is_stream_full: true, ..Progress::default() });
+            let request = ChangeRequest::Catalog(CatalogRequest::Report { table, progress });
+            let _ = self.client.call(leader, request).await;
+        }
     }
 
     /// Returns when the table needs another look, if any work is left.

@@ -37,9 +37,12 @@ impl Catalog {
         self.by_id.get(&id)
     }
 
-    /// The id of a derived table's base table, or a base table's own.
+    /// The id of a derived table's base table. A base table has its own, and so has a stream table that is all that is
+    /// left of one.
     pub(crate) fn base_of(&self, id: u64) -> Option<u64> {
-        Some(self.get(id)?.settings.derived.as_ref().map_or(id, |it| it.table))
+        let table = self.get(id)?;
+        let derived = table.settings.derived.as_ref().filter(|_| !table.is_kept_stream());
+        Some(derived.map_or(id, |it| it.table))
     }
 
     /// Replaces or removes a table. Its namesake may come first.
@@ -104,6 +107,11 @@ impl Table {
             record: TableRecord::from_item(item).ok()?,
             settings: TableSettings::from_item(item).ok()?,
         })
+    }
+
+    /// Whether it holds a deleted table's streams, with all their records.
+    pub(crate) fn is_kept_stream(&self) -> bool {
+        self.settings.deleted_base.as_ref().is_some_and(|it| it.is_complete)
     }
 
     pub(crate) fn is_changing(&self) -> bool {

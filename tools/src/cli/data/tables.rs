@@ -1,7 +1,7 @@
 //! `tables`: lists, creates, describes and deletes tables.
 
 use forebay_core::calendar::utc;
-use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
+use forebay_core::table::{DeletedBase, KeyAttribute, KeySchema, KeyType, TableDescription};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
@@ -121,7 +121,16 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                 describe(name, &table, table.partitions.len().max(split), *json || args.json);
             }
             Some(Command::Delete { name, .. }) => {
+                let id = client.describe_table(name).await.map(|it| it.id.0);
                 client.delete_table(name).await.map_err(failed)?;
+                if let Ok(stream) = id.map(DeletedBase::stream_table_name)
+                    && client.describe_table(&stream).await.is_ok()
+                {
+                    console::print(&format!(
+                        "The table's stream stays readable until its records have expired. To free its space now, \
+                         run `forebay tables delete {stream} --yes`.\n"
+                    ));
+                }
                 if name == HOME_TABLE {
                     console::print(
                         "The cluster is replacing the table, and rejects the transactions that need it for at least \

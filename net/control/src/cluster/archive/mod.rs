@@ -323,7 +323,7 @@ impl SystemState {
         let claims = archive.as_mut().map(|archive| std::mem::take(&mut archive.claims));
         ArchiveState {
             archive,
-            deleting: self.lingering.unflushed.keys().map(|table| table.0).collect(),
+            deleting: self.lingering.awaiting_archive().collect(),
             reports: self.archiving.reports.values().map(|(_, report)| report.clone()).collect(),
             claims,
             generation: Some((self.archiving.token, self.archiving.changes)),

@@ -13,6 +13,9 @@
 //! replicas have full disks, unless a backup or an export still needs the table. Retirement has a second use: it frees
 //! the name of a table that is already being dropped, while the table's [last holders](crate::cluster::tables::changes)
 //! (the shards that still have its members) have yet to confirm the drop.
+//!
+//! A table with a stream is retired at once, and stays until [that stream](crate::cluster::tables::kept_streams) has its
+//! last changes too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +53,8 @@ pub struct Lingering {
 #[derive(Debug)]
 pub(crate) struct Unflushed {
     pub due_at: Nanos,
+    /// Otherwise the partitions stay only for the table's stream.
+    pub awaits_archive: bool,
     /// The shards whose members have logged that the table's partitions are closed to clients.
     closed: BTreeSet<Peer>,
     /// The times of the first and the latest report that a partition of the table has full disks. A gap of
@@ -73,7 +78,12 @@ impl Lingering {
     /// Whether any deleted table, apart from those in `known`, waits for the archive to get its last writes. `known` is
     /// a sorted list of table ids.
     pub fn has_other_deletion(&self, known: &[u64]) -> bool {
-        self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
+        self.awaiting_archive().any(|table| known.binary_search(&table).is_err())
+    }
+
+    /// The ids of the deleted tables that wait for the archive, in ascending order.
+    pub(crate) fn awaiting_archive(&self) -> impl Iterator<Item = u64> {
+        self.unflushed.iter().filter(|(_, it)| it.awaits_archive).map(|(table, _)| table.0)
     }
 
     /// Whether the table is deleted but its partitions may stay for a long time, because the archive or transactions
@@ -95,21 +105,34 @@ impl SystemState {
             self.lingering.home_drain = Some(HomeDrain::new(id, now));
             return self.changes.answer(&self.context, &self.catalog, id);
         }
-        if !(self.archiving.is_on() && self.catalog.settings(id).is_some_and(|it| it.is_archived()))
-        {
+        let settings = self.catalog.settings(id);
+        let awaits_archive = self.archiving.is_on() && settings.is_some_and(|it| it.is_archived());
+        if !awaits_archive && !settings.is_some_and(|it| it.history.keeps_stream) {
             return self.changes.begin_dropping(&mut self.context, &self.catalog, id, now);
         }
-        let due_at = if self.catalog.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
-        self.lingering
-            .unflushed
-            .insert(id, Unflushed { due_at, closed: BTreeSet::new(), full: None });
+        let waits = awaits_archive && !self.catalog.is_retired(id);
+        let due_at = if waits { now + FLUSH_WAIT_NANOS } else { now };
+        let wait = Unflushed { due_at, awaits_archive, closed: BTreeSet::new(), full: None };
+        self.lingering.unflushed.insert(id, wait);
     }
 
-    /// Drops a deleted table, now that the archive has its last writes.
+    /// Handles the archive's confirmation that it has a deleted table's last writes.
     pub fn table_flushed(&mut self, id: TableId) {
-        if self.lingering.unflushed.remove(&id).is_some() {
+        if let Some(wait) = self.lingering.unflushed.get_mut(&id).filter(|it| it.awaits_archive) {
+            (wait.awaits_archive, wait.due_at) = (false, Nanos(0));
+        }
+        self.drop_if_unneeded(id);
+    }
+
+    /// Drops a deleted table if neither the archive nor its stream lacks its last writes. Returns whether it has.
+    pub(crate) fn drop_if_unneeded(&mut self, id: TableId) -> bool {
+        let is_unneeded = self.lingering.unflushed.get(&id).is_some_and(|it| !it.awaits_archive)
+            && self.catalog.incomplete_stream(id).is_none();
+        if is_unneeded {
+            self.lingering.unflushed.remove(&id);
             self.drop_drained(id);
         }
+        is_unneeded
     }
 
     /// Records in the deleted table's item that the table no longer waits for the archive. The table's partitions are
@@ -122,11 +145,15 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
-    /// Drops the table although the archive lacks its last writes, and logs the loss.
+    /// Drops the table although the archive or its stream lacks its last writes, and logs the loss.
     pub fn abandon_flush(&mut self, id: TableId, reason: &str) {
-        if let Some(table) =
-            self.catalog.table(id).filter(|_| self.lingering.unflushed.contains_key(&id))
-        {
+        self.abandon_stream(id, reason);
+        self.abandon_archive(id, reason);
+    }
+
+    fn abandon_archive(&mut self, id: TableId, reason: &str) {
+        let awaits_archive = self.lingering.unflushed.get(&id).is_some_and(|it| it.awaits_archive);
+        if let Some(table) = self.catalog.table(id).filter(|_| awaits_archive) {
             tracing::warn!(
                 "deleting table {} although the archive has not confirmed its last writes, because {reason}; \
                  `forebay archive status` shows the last time to which it can be restored",
@@ -140,6 +167,8 @@ impl SystemState {
     /// reports have continued for `FULL_WAIT_NANOS`, the table is dropped without its last writes, unless a backup or
     /// an export needs it. The delay gives a working archive time to get those writes.
     pub fn retired_lacks_space(&mut self, id: TableId, now: Nanos) {
+        self.abandon_stream(id, "its disks are full");
+        self.drop_if_unneeded(id);
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
         let (first, _) = *wait.full.insert((ongoing.map_or(now, |(first, _)| first), now));
@@ -167,11 +196,14 @@ impl SystemState {
         else {
             return;
         };
-        if !is_archiving || planted::has(Bug::DropUnarchived) {
-            return self.abandon_flush(id, "archiving was stopped");
+        if wait.awaits_archive && (!is_archiving || planted::has(Bug::DropUnarchived)) {
+            return self.abandon_archive(id, "archiving was stopped");
         }
         wait.due_at =
             now + if self.catalog.retired.contains(&id) { AGAIN_NANOS.1 } else { AGAIN_NANOS.0 };
+        if self.drop_if_unneeded(id) {
+            return;
+        }
         if self.catalog.has_lost_quorum(&self.context, id) {
             return self.abandon_flush(id, "the nodes of a partition were removed");
         }
@@ -181,7 +213,7 @@ impl SystemState {
 
     /// Handles a shard's confirmation that its members have logged that the deleted table is closed to clients. The
     /// table's name is freed once no client can write to the table.
-    pub fn partitions_retired(&mut self, id: TableId, from: Peer) {
+    pub fn partitions_retired(&mut self, id: TableId, from: Peer, now: Nanos) {
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         wait.closed.insert(from);
         let Some(table) = self.catalog.get(id).filter(|_| !self.catalog.is_retired(id)) else {
@@ -206,12 +238,15 @@ impl SystemState {
         {
             return;
         }
-        tracing::warn!(
-            "table {} is deleted, but keeps its disk space until the archive has its last writes; to give them up, \
+        if self.lingering.unflushed[&id].awaits_archive {
+            tracing::warn!(
+                "table {} is deleted, but keeps its disk space until the archive has its last writes; to give them up, \
              delete the table {}",
-            table.record.name,
-            retired_name(id.0)
-        );
+                table.record.name,
+                retired_name(id.0)
+            );
+        }
+        self.keep_stream(id, now);
         self.retire(id);
     }
 

@@ -7,19 +7,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use forebay_core::archive::retired_name;
+use forebay_core::derived::stream;
 use forebay_core::ids::TableId;
 use forebay_core::keyring::{KeyId, to_hex};
+use forebay_core::table::DeletedBase;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::auth::{
-    AccessAnswer, AccessCommand, AccessKey, AccessList, AccessPage, Change, Document, Entry,
-    Grants, Issuer, IssuerKeys, NamedPolicy, Owner, Policy, PolicyKind, Resource, ResourcePolicy,
-    Role, SESSION_SECONDS_MAX, Secret, SessionKeys, TableTags, check_name, check_tag,
+    AccessAnswer, AccessCommand, AccessKey, AccessList, AccessPage, Change, DeletedStreams,
+    Document, Entry, Grants, Issuer, IssuerKeys, NamedPolicy, Owner, Policy, PolicyKind, Resource,
+    ResourcePolicy, Role, SESSION_SECONDS_MAX, Secret, SessionKeys, TableTags, check_name,
+    check_tag,
 };
 
 use super::encryption::NodeEncryption;
 use super::keys::AccessKeys;
 use crate::cluster::items::{Known, access_item, access_key};
+use crate::cluster::tables::kept_streams::KeptStreams;
 use crate::cluster::{Catalog, Context, Credentials, Rejected, SystemState, Write};
 
 /// The most entries that the access list may have, not counting the entries with tables' tags. The limit exists because
@@ -163,6 +168,7 @@ impl Credentials {
         let listed = self.access.entries(Entry::TAGS);
         let mut listed = listed
             .filter_map(|it| if let Entry::Tags(it) = it { Some(it) } else { None })
+            .filter(|it| it.deleted.is_none())
             .peekable();
         let deletion = |it: &TableTags| (format!("{}{}", Entry::TAGS, it.table), None);
         let mut changes = Vec::new();
@@ -173,7 +179,12 @@ impl Credentials {
                 .next_if(|it| it.table == *name)
                 .is_none_or(|it| it.id != id || it.tags != *tags)
             {
-                let entry = Entry::Tags(TableTags { table: name.clone(), id, tags: tags.clone() });
+                let entry = Entry::Tags(TableTags {
+                    table: name.clone(),
+                    id,
+                    tags: tags.clone(),
+                    deleted: None,
+                });
                 changes.push((entry.name(), Some(entry)));
             }
             if changes.len() >= TAGGED_AT_ONCE {
@@ -182,6 +193,39 @@ impl Credentials {
         }
         changes.extend(listed.take(TAGGED_AT_ONCE).map(deletion));
         changes
+    }
+
+    /// Like [`Credentials::changed_tags`], for the last policies and tags of the deleted tables whose streams are left.
+    fn changed_streams(
+        &self,
+        catalog: &Catalog,
+        kept: &KeptStreams,
+    ) -> Vec<(String, Option<Entry>)> {
+        let added = kept.all().filter_map(|id| {
+            let settings = catalog.settings(id)?;
+            let (id, base) = (settings.derived.as_ref()?.table, settings.deleted_base.as_ref()?);
+            let (table, tags) = (retired_name(id), &settings.tags);
+            if self.access.get(&format!("{}{table}", Entry::TAGS)).is_some() {
+                return None;
+            }
+            let policy =
+                self.resource_policy(&Resource { table: base.name.clone(), is_stream: true });
+            let policy =
+                policy.filter(|it| it.owner == Owner::Table(id)).map(|it| it.document.clone());
+            let labels = base.streams.iter().map(|it| stream::label(it.created)).collect();
+            let deleted =
+                Some(Box::new(DeletedStreams { table: base.name.clone(), labels, policy }));
+            let entry = Entry::Tags(TableTags { table, id, tags: tags.clone(), deleted });
+            Some((entry.name(), Some(entry)))
+        });
+        let is_gone = |it: &TableTags| {
+            it.deleted.is_some() && catalog.named(&DeletedBase::stream_table_name(it.id)).is_none()
+        };
+        let gone = self
+            .access
+            .entries(Entry::TAGS)
+            .filter(|it| matches!(it, Entry::Tags(it) if is_gone(it)));
+        added.chain(gone.map(|it| (it.name(), None))).collect()
     }
 
     /// Stores `entry` in the access list under `name`. If `entry` is None, deletes the existing entry by storing a
@@ -507,7 +551,7 @@ pub fn may_create(
 /// table to that table, once the table exists. Deletes a resource policy if its table is gone, or was not created in
 /// time.
 pub fn settle(state: &mut SystemState, now: Nanos) {
-    let SystemState { credentials, context, catalog, creations, .. } = state;
+    let SystemState { credentials, context, catalog, creations, kept_streams, .. } = state;
     // Moving the access keys fails if this leader lacks the *cluster key*, the encryption key for their stored secrets.
     // A later leader that has the cluster key then moves them.
     if credentials.move_keys(context, now).is_err() {
@@ -531,7 +575,11 @@ pub fn settle(state: &mut SystemState, now: Nanos) {
             owner.map(|owner| Entry::Resource(ResourcePolicy { owner, ..policy.clone() })),
         ))
     });
-    for (name, entry) in Vec::from_iter(changed.chain(credentials.changed_tags(catalog))) {
+    // A router learns of a deleted table's streams before it loses that table's policy and tags.
+    let streams = credentials.changed_streams(catalog, kept_streams).into_iter();
+    for (name, entry) in
+        Vec::from_iter(streams.chain(changed).chain(credentials.changed_tags(catalog)))
+    {
         credentials
             .set_entry(context, name, entry, now)
             .expect("the entry fits as the table or policy does, and has no secret");

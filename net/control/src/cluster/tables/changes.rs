@@ -385,7 +385,9 @@ impl SystemState {
 
     /// Begins to delete an active table.
     pub fn delete(&mut self, id: TableId) {
+        let keeps_stream = self.can_keep_stream(id);
         let Some(table) = self.catalog.get_mut(id) else { return };
+        table.settings.history.keeps_stream = keeps_stream;
         table.record.status = TableStatus::Deleting;
         // `is_drained` says that the deletion has nothing left to wait for. Clear it, because the settings may have
         // been copied from a deleted table.
@@ -426,6 +428,7 @@ impl SystemState {
     fn remove_table(&mut self, id: TableId) {
         if let Some(table) = self.catalog.remove(id) {
             self.deriving.forget(id, &table.settings);
+            self.kept_streams.remove(id, &table.settings);
             self.archiving.note_table(id, false);
             self.leftovers.queue.push_back(table.partitions);
         }

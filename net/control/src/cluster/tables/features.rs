@@ -164,6 +164,9 @@ impl SystemState {
     /// table's indexes and stream. The revision of the table's settings is not incremented. If it were, a user's
     /// concurrent update of the settings would fail with a conflict.
     pub fn report_progress(&mut self, id: TableId, progress: &Progress) -> Result<(), NotStored> {
+        if self.report_kept_stream(id, progress) {
+            return Ok(());
+        }
         let table = self.changeable(id)?;
         let mut state = table.settings.feature_state.clone();
         state.report(progress);
@@ -178,6 +181,10 @@ impl SystemState {
     /// derived table.
     pub fn delete_derived(&mut self, id: TableId) -> Result<(), NotStored> {
         let table = self.changeable(id)?;
+        if table.settings.deleted_base.is_some() {
+            self.delete(id);
+            return Ok(());
+        }
         let streams = table.settings.derived.as_ref().filter(|it| it.index.is_none());
         let base = TableId(streams.ok_or_else(|| NotStored::derived(&table.record.name))?.table);
         let table = self.changeable(base)?;
@@ -259,7 +266,13 @@ impl SystemState {
         });
         let existing = self.deriving.by_base.range((id, TableId(0))..=(id, TableId(u64::MAX)));
         let existing = existing.map(|(_, derived)| *derived);
-        let existing = Vec::from_iter(existing.filter(|it| !self.catalog.is_retired(*it)));
+        let incomplete = self.catalog.incomplete_stream(id).map(|it| it.record.id);
+        let is_kept = |id: TableId| {
+            Some(id) == incomplete
+                || self.catalog.settings(id).is_some_and(|it| it.deleted_base.is_some())
+        };
+        let existing =
+            Vec::from_iter(existing.filter(|it| !self.catalog.is_retired(*it) && !is_kept(*it)));
         let mut is_settled = true;
         for derived_id in existing {
             let held = self.catalog.settings(derived_id).and_then(|it| it.derived.as_ref());

@@ -70,7 +70,7 @@ impl SystemState {
         if table.settings.derived.is_some() {
             return Err(NotStored::derived(&table.record.name));
         }
-        settings.derived = None;
+        (settings.derived, settings.deleted_base) = (None, None);
         settings.imported_indexes.retain(|name| settings.features.index(name).is_some());
         settings.feature_state.clone_from(&table.settings.feature_state);
         settings.restore.clone_from(&table.settings.restore);

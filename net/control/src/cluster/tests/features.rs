@@ -130,9 +130,86 @@ fn a_new_leader_replaces_and_deletes_derived_tables_from_any_point() {
             world.state.catalog.named(&streams).is_some(),
             "a disabled stream can still be read"
         );
-        world.state.delete(shop);
+        world.state.abandon_deletion_of(shop);
         interrupt(&mut world);
         assert!(world.items.is_empty() && world.state.deriving.listed_count() == 0);
+    }
+}
+
+impl SystemState {
+    /// Deletes a table, and gives up its stream.
+    fn abandon_deletion_of(&mut self, id: TableId) {
+        self.delete(id);
+        self.abandon_flush(id, "the test wants that");
+    }
+}
+
+impl World {
+    /// Runs until the deleted table waits only for the coordinator. Returns the report that ends the wait.
+    fn await_drain(&mut self, id: TableId) -> Progress {
+        (0..200).for_each(|_| self.turn());
+        let (_, settings) = self.state.catalog.draining_definition(id).expect("it drains");
+        let revision = settings.feature_state.revision;
+        Progress { revision, applied: revision, ..Progress::default() }
+    }
+
+    fn kept_stream(&self, label: &str) -> Option<TableId> {
+        self.state.kept_streams.find(&self.state.catalog, "shop", label)
+    }
+}
+
+#[test]
+fn a_deleted_tables_stream_stays_until_it_expires_wherever_the_lead_changes() {
+    for (turns, writes) in (1..8).flat_map(|turns| (0..5).map(move |writes| (turns, writes))) {
+        let (mut world, shop) = World::with_index();
+        let streams = world.state.catalog.named(&stream_table_name("shop")).unwrap().id;
+        world.state.delete(shop);
+        (0..turns).for_each(|_| world.turn());
+        world.state.context.writes.truncate(writes);
+        world.turn();
+        world.lead_anew();
+        let report = world.await_drain(shop);
+        assert!(world.groups_of(shop).count() > 0, "its partitions stay for their last changes");
+
+        let settings = TableSettings { features: features("price"), ..TableSettings::default() };
+        world.create_shop(settings).unwrap();
+        world.state.report_progress(shop, &report).unwrap();
+        world.settle_derived();
+        world.lead_anew();
+        world.settle_derived();
+        world.check();
+        assert!(world.state.catalog.get(shop).is_none());
+        assert_ne!(world.state.catalog.named(&stream_table_name("shop")).unwrap().id, streams);
+        assert_eq!((world.kept_stream("~"), world.kept_stream("0")), (Some(streams), None));
+
+        let expires_micros = report.revision + forebay_core::derived::stream::STORED_MICROS;
+        for (micros, kept) in [(expires_micros - 1, Some(streams)), (expires_micros, None)] {
+            world.state.expire_kept_stream(micros);
+            world.settle_derived();
+            assert_eq!(world.kept_stream("~"), kept);
+        }
+        world.check();
+    }
+}
+
+#[test]
+fn a_full_disk_or_an_operator_drops_a_deleted_tables_stream() {
+    for (is_complete, is_full) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (mut world, shop) = World::with_index();
+        world.state.delete(shop);
+        let report = world.await_drain(shop);
+        if is_complete {
+            world.state.report_progress(shop, &report).unwrap();
+        }
+        let kept = world.kept_stream("~").unwrap();
+        let full = Progress { is_stream_full: true, ..Progress::default() };
+        match is_full {
+            true => world.state.report_progress(if is_complete { kept } else { shop }, &full),
+            false => world.state.delete_derived(kept),
+        }
+        .unwrap();
+        world.settle_derived();
+        assert!(world.items.is_empty() && world.groups.is_empty(), "{is_complete}, {is_full}");
     }
 }
 

@@ -189,6 +189,9 @@ fn read_changes(
     {
         if lead.catalog.is_usable(table) {
             definitions.push(definition_of(lead, table));
+        } else if let Some((record, settings)) = lead.catalog.draining_definition(table) {
+            definitions
+                .push(settings.add_to(record.to_item()).to_bytes().expect("settings are bounded"));
         } else {
             page.removed.push(table.0);
         }

@@ -423,7 +423,9 @@ impl Control {
         if self.system.former.last_mut().is_some_and(|former| !former.free_some()) {
             self.system.former.pop();
         }
-        self.system.leader_mut()?.work(now);
+        let lead = self.system.leader_mut()?;
+        lead.work(now);
+        lead.expire_kept_stream(groups.expiry_micros());
         self.system.propose_writes(groups, requests);
         let lead = self.system.leader_mut()?;
         let (orders, answers, wake_at) =

@@ -187,7 +187,7 @@ impl Control {
                 if let Some(lead) = self.system.leader_mut() {
                     match is_disk_full {
                         true => lead.retired_lacks_space(table, now),
-                        false => lead.partitions_retired(table, from),
+                        false => lead.partitions_retired(table, from, now),
                     }
                 }
             }

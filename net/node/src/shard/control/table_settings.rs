@@ -7,7 +7,7 @@ use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
     ErrorCause, ErrorCode, SettingsReply,
 };
-use forebay_core::table::{SETTINGS_BYTES_MAX, TableSettings};
+use forebay_core::table::{DeletedBase, SETTINGS_BYTES_MAX, TableSettings};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::ResourcePolicy;
 
@@ -31,7 +31,13 @@ impl System {
         request: &ArchivedDescribeSettingsRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let lead = once_chosen!(self.serve(groups, requests));
-        let (table, _) = named(lead, request.name.get())?;
+        let table = match DeletedBase::parse_lookup(request.name.get()) {
+            Some((table, label)) => lead
+                .kept_streams
+                .find(&lead.catalog, table, label)
+                .ok_or(NotStored::UnknownTable)?,
+            None => named(lead, request.name.get())?.0,
+        };
         Ok(reply(lead, groups, requests, caller, table))
     }
 }
@@ -106,7 +112,7 @@ fn checked_settings(
     for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
         partitions_for(index.declared_capacity, caps)?;
     }
-    Ok((TableSettings { restore: None, ..settings }, enforced))
+    Ok((TableSettings { restore: None, deleted_base: None, ..settings }, enforced))
 }
 
 /// The partitions that a new table needs for its capacity, and to switch to on-demand later.

@@ -125,11 +125,17 @@ impl Groups {
         }
     }
 
-    /// Whether the journal reports on the group. It does if the group's table is not deleted, and the group's change
-    /// queue is either loaded on this shard or waits for its parent's configuration after a split.
+    /// Whether the journal reports on the group. It does if the group's change queue is either loaded on this shard or
+    /// waits for its parent's configuration after a split. A deleted table has only its stream left to deliver to, and
+    /// is reported once its configuration says so.
     pub(in crate::shard) fn is_followed(&self, group: GroupOrdinal) -> bool {
+        if self.tables.is_retired(group) {
+            let base = self.queue(group).and_then(|it| it.config().base());
+            return base.is_some_and(|it| {
+                it.indexes.is_empty() && it.stream.is_none() && it.stream_table.is_some()
+            });
+        }
         self.tables.table_of(group).is_some()
-            && !self.tables.is_retired(group)
             && (self.queue(group).is_some()
                 || self.partition(group).is_some_and(Partition::is_heir))
     }

@@ -149,6 +149,12 @@ impl Items {
                 if kind != groups.tables.name_of(group).and_then(derived::kind_of) {
                     return Err(unfit("the configuration is for another kind of table"));
                 }
+                // **Rule (kept streams).** A prepared transaction may still write to a deleted table.
+                if groups.replica(group).tables.is_retired(group)
+                    && groups.loaded(group).0.locks.open_since_micros().is_some()
+                {
+                    return Err(unfit("the deleted table still has locks"));
+                }
                 groups.agenda.sweeps.check_soon(group, groups.now);
                 groups.agenda.report_status(group);
                 let targets = super::check::targets(groups, group);
