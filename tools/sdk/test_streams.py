@@ -132,7 +132,7 @@ class Streams(Case):
         self.assertEqual((none, len(rest["Records"]), rest.get("NextShardIterator")), ([], 1, None))
         table.update(**enabled("NEW_IMAGE"))
         listed = [stream["StreamArn"] for stream in self.streams.list_streams(TableName=table.name)["Streams"]]
-        self.assertEqual(listed, [arn, table.latest_stream_arn])
+        self.assertEqual(listed, [table.latest_stream_arn, arn])
         self.assertIn(arn, [stream["StreamArn"] for stream in self.streams.list_streams()["Streams"]])
         table.delete()
         self.fails("ResourceNotFoundException", "not found", self.streams.describe_stream, StreamArn=arn + "0")

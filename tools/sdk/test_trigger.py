@@ -227,8 +227,9 @@ class Triggers(Case):
         self.client.delete_item(TableName="forebay-triggers", Key={it: lease[it] for it in ["trigger", "id"]})
         # The new lease is 1.5 s old at its fourth beat.
         eventually(lambda: any(int(it["beat"]["N"]) > 3 for it in rows() if "beat" in it))
-        self.table.delete()
-        self.table.wait_until_not_exists(WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+        node = ["--node", self.dev.ready["native"]]
+        drop_stream = forebay("tables", "delete", self.table.name, "--yes", *node).stdout.split("`")[1].split()[1:]
+        self.assertEqual(forebay(*drop_stream, *node).returncode, 0)
         self.client.create_table(**definition(self.table.name, **STREAM))
         self.put("later", 0)
         label = self.client.describe_table(TableName=self.table.name)["Table"]["LatestStreamLabel"]

@@ -230,7 +230,8 @@ fn pipes_keep_every_type_and_a_rejected_input_leaves_nothing() {
     place.does(&["tables", "create", "scanned", "--key", "id:S"]);
     assert_eq!(code(&place.pipes(&["put", "scanned"], &every[0])), 0);
     assert_eq!(place.items("scanned"), every);
-    assert!(place.does(&["scan", "every"]).contains("--dynamodb keeps them"));
+    let scanned = |flags: &[&str]| stdout(&place.run(&[&["scan", "every"], flags].concat()));
+    assert!(scanned(&[]).contains(r#"{"SS":["#) && !scanned(&["--plain"]).contains(r#"{"SS":["#));
     place.does(&["export", "every", "@default.csv", "--scan"]);
     place.does(&["import", "every", "@default.csv"]);
     assert_eq!(place.items("every"), every);

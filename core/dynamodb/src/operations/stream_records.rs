@@ -21,14 +21,21 @@ use crate::native::{self, NativeReply, unreadable};
 const RECORDS_MAX: i64 = 1000;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
+/// In the order in which a deletion passes the stream from one to the other.
+#[derive(Clone, Copy, Debug)]
+enum Described {
+    Table,
+    KeptStream,
+}
+
 #[derive(Debug)]
 struct GetRecords {
     /// The table and its stream table; only the latter once the table is known to be deleted.
     table_names: Vec<String>,
     /// The key of a deleted table.
     deleted_schema: Option<KeySchema>,
-    /// The next reply tells whether the table is deleted, and its stream kept.
-    awaits_deleted: bool,
+    /// What the next reply describes, after the table's name has not led to the iterator's table.
+    describing: Option<Described>,
     iterator: ShardIterator,
     limit: u32,
     /// The timestamp that the first row must have, until that row is read.
@@ -51,7 +58,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     Ok(Box::new(GetRecords {
         table_names,
         deleted_schema: None,
-        awaits_deleted: false,
+        describing: None,
         iterator,
         limit: limit as u32,
         expected_micros: None,
@@ -70,6 +77,38 @@ impl GetRecords {
         let limit = self.limit + u32::from(self.expected_micros.is_some());
         RowQuery { partition_key, sort_key, descending: false, limit, resume }
             .send(&context.tables[self.table_names.len() - 1])
+    }
+
+    /// Continues with only the stream table, if the iterator's table is being deleted, or has left its stream.
+    fn find_deleted(
+        &mut self,
+        context: &Context,
+        described: Described,
+        reply: &NativeReply,
+    ) -> Result<Next> {
+        let (name, id) = (&self.iterator.table, self.iterator.table_ids[0]);
+        let kept = DeletedBase::stream_table_name(id);
+        let (table, stream_table) = match described {
+            Described::Table => match Table::from_reply(reply, name) {
+                Ok(table) if table.record.id.0 == id => (
+                    Some(table).filter(|it| it.settings.history.keeps_stream),
+                    stream_table_name(name),
+                ),
+                Err(error) if error.exception != Exception::ResourceNotFound => return Err(error),
+                _ => {
+                    self.describing = Some(Described::KeptStream);
+                    return Ok(describe_request(&kept));
+                }
+            },
+            // The caller's right is to the iterator's name, which a client can edit.
+            Described::KeptStream => {
+                (read_deleted(reply)?.filter(|it| it.record.name == *name), kept)
+            }
+        };
+        self.deleted_schema = Some(table.ok_or_else(Error::not_found)?.record.schema);
+        self.table_names = vec![stream_table];
+        self.iterator.clock = StreamClock::read(context, reply);
+        Ok(Next::Resolve)
     }
 
     fn record_to_json(&self, context: &Context, record: &Record<'_>) -> Result<Vec<u8>> {
@@ -151,8 +190,8 @@ impl Operation for GetRecords {
             if is_deleted {
                 return Err(Error::not_found());
             }
-            self.awaits_deleted = true;
-            return Ok(describe_request(&DeletedBase::stream_table_name(ids[0])));
+            self.describing = Some(Described::Table);
+            return Ok(describe_request(&self.iterator.table));
         }
         let iterator = &mut self.iterator;
         iterator.is_at_record &=
@@ -167,14 +206,8 @@ impl Operation for GetRecords {
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        if std::mem::take(&mut self.awaits_deleted) {
-            // The caller's right is to the iterator's name, which a client can edit.
-            let table = read_deleted(reply)?.filter(|it| it.record.name == self.iterator.table);
-            let record = table.ok_or_else(Error::not_found)?.record;
-            self.table_names = vec![DeletedBase::stream_table_name(record.id.0)];
-            self.iterator.clock = StreamClock::read(context, reply);
-            self.deleted_schema = Some(record.schema);
-            return Ok(Next::Resolve);
+        if let Some(described) = self.describing.take() {
+            return self.find_deleted(context, described, reply);
         }
         if std::mem::take(&mut self.awaits_clock) {
             if Table::from_reply(reply, &self.iterator.table).is_ok() {

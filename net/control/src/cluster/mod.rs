@@ -96,6 +96,7 @@ use tables::creations::Creations;
 pub use tables::creations::NewTable;
 use tables::features::Deriving;
 pub use tables::homes::HEALTHY_HOME;
+pub use tables::kept_streams;
 pub use tables::members::{exact_range, member_payload, with_boundaries};
 pub use tables::settings::NotStored;
 pub use tables::splits::SplitVerdict;
@@ -339,7 +340,7 @@ impl SystemState {
 
     /// Background work waits while a request's audit record is pending. Otherwise the record would be attached to a
     /// background write instead of the request's own write.
-    fn may_work(&self) -> bool {
+    pub(crate) fn may_work(&self) -> bool {
         !self.is_loading() && self.context.writes.is_empty() && self.context.audit.request.is_none()
     }
 

@@ -454,6 +454,14 @@ impl Node {
         }
     }
 
+    /// Tells the shards that a lease alone proves nothing any more. A full queue drops the message, so repeat the call.
+    pub fn distrust_clock(&mut self) {
+        for shard in &mut self.shards {
+            let _ = shard.told.try_send(ShardMessage::ClockMayStop);
+            shard.waker.wake();
+        }
+    }
+
     /// Shows the roles that run in the same process on the node's operator port.
     pub fn show_roles(&self, roles: Vec<Arc<dyn RoleSource>>) {
         let api = Vec::from_iter(roles.iter().flat_map(|role| role.api_latencies()));

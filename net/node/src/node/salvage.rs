@@ -508,7 +508,12 @@ fn write_tables(
     let mut written = HashSet::new();
     for table in tables {
         let former = definitions.get(&table.description.id);
-        let record = table.description.record();
+        let mut record = table.description.record();
+        // **Rule (kept streams).**
+        let deleted_base = former.and_then(|it| it.1.deleted_base.as_ref());
+        if deleted_base.is_some_and(|it| !it.is_complete || !table.absent.is_empty()) {
+            record.status = forebay_core::table::TableStatus::Deleting;
+        }
         let has_namesake =
             || tables.iter().filter(|it| it.description.name == record.name).count() > 1;
         for (key, item) in items_of(&record, table.records(), former, has_namesake) {

@@ -130,6 +130,8 @@ pub enum ShardMessage {
         /// The cluster is new: its founders create the system group.
         bootstrap: bool,
     },
+    /// The kernel has switched to a clock that stops while the hypervisor pauses the machine.
+    ClockMayStop,
     /// An operator has accepted the time to which the clocks have jumped.
     AcceptTime,
     /// Suspends or resumes the dialing of peers, as the node's [locator](crate::locator) decides.

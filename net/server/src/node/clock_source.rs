@@ -13,9 +13,42 @@
 //! Saving and restoring a guest, or migrating it, sets back any clock. The guest cannot detect that
 //! in advance.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 const SOURCES: &str = "sys/devices/system/clocksource/clocksource0";
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Follows the clock source, which the kernel changes when it finds the current one unstable.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    root: PathBuf,
+    looked_at: Instant,
+    may_stop: bool,
+}
+
+impl Watch {
+    /// `root` is the root of the file system.
+    pub(crate) fn new(root: &Path) -> Watch {
+        Watch { root: root.to_owned(), looked_at: Instant::now(), may_stop: false }
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.looked_at.elapsed() >= LOOK_INTERVAL
+    }
+
+    /// Whether the machine has had such a clock at any call. The first one logs it.
+    pub(crate) fn may_stop(&mut self) -> bool {
+        self.looked_at = Instant::now();
+        if !self.may_stop
+            && let Some(warning) = warning(&self.root)
+        {
+            tracing::warn!("{warning}");
+            self.may_stop = true;
+        }
+        self.may_stop
+    }
+}
 
 /// A warning for the operator, or None if the clock keeps running or is unknown. `root` is the root
 /// of the file system.
@@ -63,6 +96,17 @@ mod tests {
         let warned = machine("hyperv_clocksource_tsc_page", "hyperv_clocksource_tsc_page").unwrap();
         assert!(warned.contains("invariant TSC"), "there is no other source: {warned}");
         assert!(!warned.contains('\n'));
+    }
+
+    #[test]
+    fn a_later_switch_of_the_clock_source_is_noticed() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut watch, sources) = (Watch::new(root.path()), root.path().join(SOURCES));
+        std::fs::create_dir_all(&sources).unwrap();
+        for (current, may_stop) in [("tsc", false), ("kvm-clock", true)] {
+            std::fs::write(sources.join("current_clocksource"), current).unwrap();
+            assert_eq!(watch.may_stop(), may_stop);
+        }
     }
 
     #[test]

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin_client::{accept_plain_text, use_node_certificate};
 use crate::exit::{Exit, Failure};
+use crate::node::clock_source;
 use crate::node::lifecycle::Running;
 use crate::node::locate::{self, Update};
 use crate::node::rejoin::Rejoin;
@@ -90,6 +91,7 @@ struct ClusterNode {
     checking: Option<JoinHandle<Result<(), Failure>>>,
     /// The longest that the node keeps serving after a stop signal.
     stop_wait: Duration,
+    clock_source: clock_source::Watch,
 }
 
 /// See [`split_brain`]. It precedes [`open_directory`], after which a recovery cannot be undone. [`start`] reports
@@ -183,10 +185,8 @@ pub(crate) fn start(
             );
         }
     }
-    if let Some(warning) = crate::node::clock_source::warning(Path::new("/")) {
-        tracing::warn!("{warning}");
-        config.clock_may_stop = true;
-    }
+    let mut clock_source = clock_source::Watch::new(Path::new("/"));
+    config.clock_may_stop = clock_source.may_stop();
     let node = Node::start(&config, directory)?;
     if let Some(files) = &config.tls {
         use_node_certificate(files)?;
@@ -218,6 +218,7 @@ pub(crate) fn start(
         second_check,
         checking,
         stop_wait,
+        clock_source,
         directories,
         notifier: None,
         locator: None,
@@ -464,6 +465,9 @@ impl Running for ClusterNode {
     }
 
     fn step(&mut self) -> Result<(), Failure> {
+        if self.clock_source.is_due() && self.clock_source.may_stop() {
+            self.node.distrust_clock();
+        }
         if self.second_check.is_some()
             && self.is_ready()
             && let Some(check) = self.second_check.take()

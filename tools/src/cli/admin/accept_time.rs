@@ -40,6 +40,13 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         }
     }
     let Some((jump_millis, unix_millis)) = greatest else { return Err(failures.remove(0)) };
+    if 2 * failures.len() >= nodes.len() {
+        let Failure { exit, message, .. } = failures.remove(0);
+        return Err(Failure::new(
+            exit,
+            format!("{message}; repeat the command when most nodes respond"),
+        ));
+    }
     for failure in failures {
         console::print(&format!("{}; that node will follow the others\n", failure.message));
     }

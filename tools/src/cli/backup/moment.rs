@@ -132,6 +132,11 @@ impl Moment {
     }
 
     /// The time for a restore of all tables.
+    /// Whether the user has named no time.
+    pub(super) fn is_default(&self) -> bool {
+        self.time.is_none()
+    }
+
     pub(super) fn when(&self) -> When {
         match self.time {
             None | Some(Time::Latest) => When::Latest,

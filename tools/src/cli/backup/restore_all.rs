@@ -83,6 +83,16 @@ pub(super) async fn run(
             continue;
         }
         match archive.table_folder(found.source.key).check_time_of_day(plan.time_micros).await {
+            Err(forebay_archive::Error::Skipped(period))
+                if moment.is_default() && !plan.is_resumed =>
+            {
+                let message = format!(
+                    "table {name} would lack writes since {}, which a wrong clock has stamped; leave it out with \
+                     --skip {name} and restore it alone, or accept that with --time latest",
+                    time(period.from_micros)
+                );
+                return Err(Failure::new(Exit::Usage, message));
+            }
             Err(forebay_archive::Error::Skipped(period)) => console::note(&format!(
                 "table {name} will lack writes since {}, which a wrong clock has stamped later, or have later writes if \
                  the clock had fallen. For an exact state, leave it out with --skip and restore it alone",

@@ -69,6 +69,9 @@ struct ListArgs {
     metering: Metering,
     #[command(flatten)]
     written: Notation,
+    /// Use plain JSON for items with binaries or sets too, when the output is a file or a pipe
+    #[arg(long, conflicts_with = "dynamodb")]
+    plain: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -202,6 +205,20 @@ impl Notation {
 }
 
 impl ListArgs {
+    /// Formats an item. A file or a pipe may lead to `put` or `import`, so there an item keeps its types.
+    fn line(&self, item: &Item, is_terminal: bool) -> String {
+        static NOTE: Once = Once::new();
+        let mut form = self.written.form();
+        if !(self.written.dynamodb || self.plain || is_terminal)
+            && item.0.iter().any(|(_, value)| !json::is_plain(value))
+        {
+            let note = "items with binaries or sets are in DynamoDB JSON; --dynamodb or --plain gives all items one form";
+            NOTE.call_once(|| console::note(note));
+            form = Form::DynamoDb;
+        }
+        json::write(form, item) + "\n"
+    }
+
     async fn open_index(&self, table: &Table) -> Result<Option<Index>, Failure> {
         let Some(name) = &self.index else { return Ok(None) };
         table.index(name).await.map(Some).map_err(failed)
@@ -465,12 +482,13 @@ pub(crate) fn scan(args: &ScanArgs) -> Result<(), Failure> {
 /// Prints one item per line, until the last page or until the pipe closes.
 async fn print_all(mut pages: Pages<'_>, args: &ListArgs) -> Result<(), Failure> {
     let (mut out, mut retries) = (BufWriter::new(io::stdout().lock()), Retries::on_throttle());
-    let mut left = args.limit.unwrap_or(u64::MAX);
+    let (mut left, is_terminal) = (args.limit.unwrap_or(u64::MAX), io::stdout().is_terminal());
     while left > 0
         && let Some(page) = retries.run(async || pages.next().await).await?
     {
         let mut items = page.items.iter().take(left.try_into().unwrap_or(usize::MAX));
-        let written = items.try_for_each(|item| out.write_all(args.written.line(item).as_bytes()));
+        let written =
+            items.try_for_each(|item| out.write_all(args.line(item, is_terminal).as_bytes()));
         match written.and_then(|()| out.flush()) {
             // `| head` has what it wanted.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,

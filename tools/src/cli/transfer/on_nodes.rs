@@ -209,7 +209,16 @@ pub(super) async fn import(
     let item = definition.settings.add_to(record.to_item()).to_bytes();
     let item = item.map_err(|error| Failure::new(Exit::Usage, format!("{TABLE}: {error}")))?;
     let Transfer { outcome, record, .. } = calls.run(Direction::Import, request, item).await?;
-    if let Some((_, why)) = outcome.failure {
+    let duplicates = (outcome.read_items > outcome.items).then(|| {
+        format!(
+            "{} the key of another; download the files to use --keep-last, or use ImportTable, which keeps any one",
+            match outcome.read_items - outcome.items {
+                1 => "1 item has".to_owned(),
+                count => format!("{count} items have"),
+            }
+        )
+    });
+    if let Some(why) = outcome.failure.map(|it| it.1).or(duplicates) {
         // ImportTable keeps an incomplete table, as in DynamoDB. This command leaves none, whatever its source.
         let mut message = format!("the import failed: {why}");
         if let Some(created) = forebay_archive::Definition::from_bytes(&record) {
@@ -221,12 +230,6 @@ pub(super) async fn import(
             };
         }
         return Err(Failure::new(Exit::Other, message));
-    }
-    if outcome.read_items > outcome.items {
-        console::note(&format!(
-            "{} replaced by another with their key",
-            counted(outcome.read_items - outcome.items, "item")
-        ));
     }
     console::note(&format!("{} stored in {table}", counted(outcome.items, "item")));
     settings::note("restored the settings", &settings::names(&definition.settings));

@@ -27,16 +27,19 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::homes::HomeDrain;
-use crate::cluster::{Archiving, Catalog, Chosen, Order, SystemState, node_of};
+use crate::cluster::tables::kept_streams;
+use crate::cluster::{Archiving, Catalog, Chosen, Order, SystemState};
 
 /// How long DeleteTable waits for the archive to get the table's last writes. The wait is well below the clients'
 /// default timeout of five seconds.
 const FLUSH_WAIT_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// The two intervals at which the system group's leader repeats its order to close a deleted table's partitions to
+/// The longest intervals at which the system group's leader repeats its order to close a deleted table's partitions to
 /// clients. The first interval applies while DeleteTable waits. The second applies after the table's name is free. The
 /// order is still repeated then, to reach shards that have restarted, and to learn from the responses whether the
 /// table's disks are full.
 const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
+/// A shard confirms only a repetition of the order, so the first one follows at once. The interval then doubles.
+const AGAIN_NANOS_MIN: u64 = Nanos::PER_MILLI;
 
 /// How long a deleted table may keep its space on full disks, while it waits for the archive to get its last writes.
 const FULL_WAIT_NANOS: u64 = 30 * Nanos::PER_SECOND;
@@ -53,6 +56,7 @@ pub struct Lingering {
 #[derive(Debug)]
 pub(crate) struct Unflushed {
     pub due_at: Nanos,
+    pause_nanos: u64,
     /// Otherwise the partitions stay only for the table's stream.
     pub awaits_archive: bool,
     /// The shards whose members have logged that the table's partitions are closed to clients.
@@ -112,7 +116,8 @@ impl SystemState {
         }
         let waits = awaits_archive && !self.catalog.is_retired(id);
         let due_at = if waits { now + FLUSH_WAIT_NANOS } else { now };
-        let wait = Unflushed { due_at, awaits_archive, closed: BTreeSet::new(), full: None };
+        let (pause_nanos, closed) = (AGAIN_NANOS_MIN, BTreeSet::new());
+        let wait = Unflushed { due_at, pause_nanos, awaits_archive, closed, full: None };
         self.lingering.unflushed.insert(id, wait);
     }
 
@@ -121,18 +126,7 @@ impl SystemState {
         if let Some(wait) = self.lingering.unflushed.get_mut(&id).filter(|it| it.awaits_archive) {
             (wait.awaits_archive, wait.due_at) = (false, Nanos(0));
         }
-        self.drop_if_unneeded(id);
-    }
-
-    /// Drops a deleted table if neither the archive nor its stream lacks its last writes. Returns whether it has.
-    pub(crate) fn drop_if_unneeded(&mut self, id: TableId) -> bool {
-        let is_unneeded = self.lingering.unflushed.get(&id).is_some_and(|it| !it.awaits_archive)
-            && self.catalog.incomplete_stream(id).is_none();
-        if is_unneeded {
-            self.lingering.unflushed.remove(&id);
-            self.drop_drained(id);
-        }
-        is_unneeded
+        drop_if_unneeded(self, id);
     }
 
     /// Records in the deleted table's item that the table no longer waits for the archive. The table's partitions are
@@ -147,28 +141,16 @@ impl SystemState {
 
     /// Drops the table although the archive or its stream lacks its last writes, and logs the loss.
     pub fn abandon_flush(&mut self, id: TableId, reason: &str) {
-        self.abandon_stream(id, reason);
-        self.abandon_archive(id, reason);
-    }
-
-    fn abandon_archive(&mut self, id: TableId, reason: &str) {
-        let awaits_archive = self.lingering.unflushed.get(&id).is_some_and(|it| it.awaits_archive);
-        if let Some(table) = self.catalog.table(id).filter(|_| awaits_archive) {
-            tracing::warn!(
-                "deleting table {} although the archive has not confirmed its last writes, because {reason}; \
-                 `forebay archive status` shows the last time to which it can be restored",
-                table.name
-            );
-        }
-        self.table_flushed(id);
+        kept_streams::abandon(self, id, reason);
+        abandon_archive(self, id, reason);
     }
 
     /// Handles a report that a partition of a deleted table has no free space on a majority of its replicas. Once such
     /// reports have continued for `FULL_WAIT_NANOS`, the table is dropped without its last writes, unless a backup or
     /// an export needs it. The delay gives a working archive time to get those writes.
     pub fn retired_lacks_space(&mut self, id: TableId, now: Nanos) {
-        self.abandon_stream(id, "its disks are full");
-        self.drop_if_unneeded(id);
+        kept_streams::abandon(self, id, "its disks are full");
+        drop_if_unneeded(self, id);
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
         let (first, _) = *wait.full.insert((ongoing.map_or(now, |(first, _)| first), now));
@@ -197,11 +179,12 @@ impl SystemState {
             return;
         };
         if wait.awaits_archive && (!is_archiving || planted::has(Bug::DropUnarchived)) {
-            return self.abandon_archive(id, "archiving was stopped");
+            return abandon_archive(self, id, "archiving was stopped");
         }
         wait.due_at =
-            now + if self.catalog.retired.contains(&id) { AGAIN_NANOS.1 } else { AGAIN_NANOS.0 };
-        if self.drop_if_unneeded(id) {
+            now + if self.catalog.is_retired(id) { AGAIN_NANOS.1 } else { wait.pause_nanos };
+        wait.pause_nanos = (2 * wait.pause_nanos).min(AGAIN_NANOS.0);
+        if drop_if_unneeded(self, id) {
             return;
         }
         if self.catalog.has_lost_quorum(&self.context, id) {
@@ -219,21 +202,13 @@ impl SystemState {
         let Some(table) = self.catalog.get(id).filter(|_| !self.catalog.is_retired(id)) else {
             return;
         };
-        let holders = || table.partitions.holders().filter(|peer| !self.context.is_gone(*peer));
-        let open = holders().filter(|peer| !self.lingering.unflushed[&id].closed.contains(peer));
-        let (nodes, open) =
-            (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
-        // The name can be freed once all nodes but one have confirmed. Each group with a member on the unconfirmed node
-        // also has a member on a node that has confirmed. That confirmation means that the log entry which closes the
-        // partition is chosen, so the entry binds the whole group.
-        if open.len() > usize::from(nodes.len() > 1) {
-            return;
-        }
-        // **Rule (name reuse).** A log replica confirms without having applied that entry, so it does not count.
+        // A storage replica confirms once it has applied the entry that closes its partition, and that entry binds the
+        // whole group. **Rule (name reuse).** A log replica confirms without having applied it, so it does not count.
         let closed = &self.lingering.unflushed[&id].closed;
         let has_applied = |it: &Member| it.role == MemberRole::Storage && closed.contains(&it.peer);
+        let has_confirmed = |peer| closed.contains(&peer) || self.context.is_gone(peer);
         let partitions = || table.partitions.some(0, table.partitions.len());
-        if !open.is_empty()
+        if !table.partitions.holders().all(has_confirmed)
             && !partitions().all(|it| it.members.configuration.members().iter().any(has_applied))
         {
             return;
@@ -246,7 +221,7 @@ impl SystemState {
                 retired_name(id.0)
             );
         }
-        self.keep_stream(id, now);
+        kept_streams::keep(self, id, now);
         self.retire(id);
     }
 
@@ -257,4 +232,27 @@ impl SystemState {
         self.write_table(&record, None);
         self.context.free_name(id, &record.name, Chosen::Retired(id));
     }
+}
+
+/// Drops a deleted table if neither the archive nor its stream lacks its last writes. Returns whether it has.
+pub(crate) fn drop_if_unneeded(state: &mut SystemState, id: TableId) -> bool {
+    let is_unneeded = state.lingering.unflushed.get(&id).is_some_and(|it| !it.awaits_archive)
+        && state.catalog.incomplete_stream(id).is_none();
+    if is_unneeded {
+        state.lingering.unflushed.remove(&id);
+        state.drop_drained(id);
+    }
+    is_unneeded
+}
+
+fn abandon_archive(state: &mut SystemState, id: TableId, reason: &str) {
+    let awaits_archive = state.lingering.unflushed.get(&id).is_some_and(|it| it.awaits_archive);
+    if let Some(table) = state.catalog.table(id).filter(|_| awaits_archive) {
+        tracing::warn!(
+            "deleting table {} although the archive has not confirmed its last writes, because {reason}; \
+             `forebay archive status` shows the last time to which it can be restored",
+            table.name
+        );
+    }
+    state.table_flushed(id);
 }

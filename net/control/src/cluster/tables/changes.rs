@@ -36,6 +36,7 @@ use forebay_core::time::Nanos;
 use crate::cluster::nodes::leadership;
 use crate::cluster::tables::catalog::{Catalog, Table};
 use crate::cluster::tables::creations::Creation;
+use crate::cluster::tables::kept_streams;
 use crate::cluster::{
     Answer, Chosen, Context, Order, Placement, SLICE, SystemState, Write, node_of,
 };
@@ -385,7 +386,7 @@ impl SystemState {
 
     /// Begins to delete an active table.
     pub fn delete(&mut self, id: TableId) {
-        let keeps_stream = self.can_keep_stream(id);
+        let keeps_stream = kept_streams::can_keep(self, id);
         let Some(table) = self.catalog.get_mut(id) else { return };
         table.settings.history.keeps_stream = keeps_stream;
         table.record.status = TableStatus::Deleting;

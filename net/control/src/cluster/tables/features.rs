@@ -24,6 +24,7 @@ use forebay_core::table::{
 use forebay_core::time::Nanos;
 
 use crate::change_order::ChangeOrder;
+use crate::cluster::tables::kept_streams;
 use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
 
 const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -164,7 +165,7 @@ impl SystemState {
     /// table's indexes and stream. The revision of the table's settings is not incremented. If it were, a user's
     /// concurrent update of the settings would fail with a conflict.
     pub fn report_progress(&mut self, id: TableId, progress: &Progress) -> Result<(), NotStored> {
-        if self.report_kept_stream(id, progress) {
+        if kept_streams::report(self, id, progress) {
             return Ok(());
         }
         let table = self.changeable(id)?;

@@ -23,6 +23,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::archive::retired;
 use crate::cluster::tables::catalog::Table;
 use crate::cluster::{Catalog, Chosen, SystemState};
 
@@ -79,10 +80,14 @@ impl Catalog {
 
     /// The stream table that still lacks the last changes of the deleted table `id`.
     pub(crate) fn incomplete_stream(&self, id: TableId) -> Option<&Table> {
-        let history = self.settings(id)?.history;
+        // A restored table has its source's history.
+        let base = self.get(id).filter(|it| it.record.status == TableStatus::Deleting)?;
+        let history = base.settings.history;
         let table =
             self.stream_table_of(id).filter(|_| history.keeps_stream && !history.is_drained);
-        table.filter(|it| it.settings.deleted_base.as_ref().is_none_or(|base| !base.is_complete))
+        table.filter(|it| {
+            it.settings.deleted_base.as_ref().map_or(!self.is_retired(id), |base| !base.is_complete)
+        })
     }
 
     /// What the coordinator gets for a deleted table while its last changes are delivered: a table without features,
@@ -104,94 +109,104 @@ impl Catalog {
     }
 }
 
-impl SystemState {
-    /// Whether the streams of the table `id` would outlive its deletion.
-    pub(crate) fn can_keep_stream(&self, id: TableId) -> bool {
-        let version =
-            self.context.topology.as_ref().map_or(ClusterVersion::NEWEST, |it| it.version);
-        let has_streams = |it: &TableSettings| !it.feature_state.streams.is_empty();
-        version >= ClusterVersion::V18
-            && self.catalog.is_usable(id)
-            && !self.catalog.is_closed(id)
-            && self.catalog.settings(id).is_some_and(has_streams)
-            && self.catalog.stream_table_of(id).is_some()
-    }
+/// Whether the streams of the table `id` would outlive its deletion.
+pub(crate) fn can_keep(state: &SystemState, id: TableId) -> bool {
+    let version = state.context.topology.as_ref().map_or(ClusterVersion::NEWEST, |it| it.version);
+    let has_streams = |it: &TableSettings| !it.feature_state.streams.is_empty();
+    version >= ClusterVersion::V18
+        && state.catalog.is_usable(id)
+        && !state.catalog.is_closed(id)
+        && state.catalog.settings(id).is_some_and(has_streams)
+        && state.catalog.stream_table_of(id).is_some()
+}
 
-    /// Renames the stream table of the deleted table `id`, which no client can write to any more.
-    pub(crate) fn keep_stream(&mut self, id: TableId, now: Nanos) {
-        let kept =
-            self.catalog.incomplete_stream(id).filter(|it| it.settings.deleted_base.is_none());
-        let Some(kept) = kept.map(|it| it.record.id) else { return };
-        let mut table = self.catalog.remove(kept).expect("it was just found");
-        let Table { record, settings, .. } = self.catalog.get(id).expect("it has a stream table");
-        let state = &settings.feature_state;
-        let revision = (self.context.unix_millis(now) * 1_000).max(state.revision + 1_000);
-        let disable = |it: &Stream| Stream { disabled: it.disabled.or(Some(revision)), ..*it };
-        table.settings.deleted_base = Some(Box::new(DeletedBase {
-            name: record.name.clone(),
-            schema: record.schema.clone(),
-            streams: state.streams.iter().map(disable).collect(),
-            revision,
-            is_complete: false,
-        }));
-        table.settings.revision += 1;
-        table.settings.tags.clone_from(&settings.tags);
-        table.settings.extended.get_or_insert_default().stream_retention_seconds =
-            Some(settings.stream_retention_micros() / 1_000_000);
-        let old_name =
-            std::mem::replace(&mut table.record.name, DeletedBase::stream_table_name(id.0));
-        tracing::info!(
-            "the stream of the deleted table {} stays readable; to free its space now, delete the table {}",
-            record.name,
-            table.record.name
+/// Renames the stream table of the deleted table `id`, which no client can write to any more.
+pub(crate) fn keep(state: &mut SystemState, id: TableId, now: Nanos) {
+    let kept = state.catalog.incomplete_stream(id).filter(|it| it.settings.deleted_base.is_none());
+    let Some(kept) = kept.map(|it| it.record.id) else { return };
+    let mut table = state.catalog.remove(kept).expect("it was just found");
+    let Table { record, settings, .. } = state.catalog.get(id).expect("it has a stream table");
+    let features = &settings.feature_state;
+    let revision = (state.context.unix_millis(now) * 1_000).max(features.revision + 1_000);
+    let disable = |it: &Stream| Stream { disabled: it.disabled.or(Some(revision)), ..*it };
+    table.settings.deleted_base = Some(Box::new(DeletedBase {
+        name: record.name.clone(),
+        schema: record.schema.clone(),
+        streams: features.streams.iter().map(disable).collect(),
+        revision,
+        is_complete: false,
+    }));
+    table.settings.revision += 1;
+    table.settings.tags.clone_from(&settings.tags);
+    table.settings.extended.get_or_insert_default().stream_retention_seconds =
+        Some(settings.stream_retention_micros() / 1_000_000);
+    let old_name = std::mem::replace(&mut table.record.name, DeletedBase::stream_table_name(id.0));
+    tracing::info!(
+        "the stream of the deleted table {} stays readable; to free its space now, delete the table {}",
+        record.name,
+        table.record.name
+    );
+    let record = table.record.clone();
+    state.kept_streams.insert(kept, &table.settings);
+    state.catalog.insert(table);
+    state.write_table(&record, None);
+    state.context.free_name(kept, &old_name, Chosen::Retired(kept));
+}
+
+/// Handles the coordinator's report on a kept stream table, or on its deleted base table. False for any other table.
+pub(crate) fn report(state: &mut SystemState, id: TableId, progress: &Progress) -> bool {
+    let kept = state.catalog.incomplete_stream(id).map_or(id, |it| it.record.id);
+    let Ok(table) = state.changeable(kept) else { return false };
+    let Some(base) = &mut table.settings.deleted_base else { return false };
+    if progress.is_stream_full {
+        tracing::warn!(
+            "a disk is full: deleting the stream of the deleted table {} early",
+            base.name
         );
+        state.delete(kept);
+    } else if kept != id && progress.applied >= base.revision {
+        base.is_complete = true;
+        table.settings.revision += 1;
         let record = table.record.clone();
-        self.kept_streams.insert(kept, &table.settings);
-        self.catalog.insert(table);
-        self.write_table(&record, None);
-        self.context.free_name(kept, &old_name, Chosen::Retired(kept));
+        state.write_table(&record, None);
     }
+    retired::drop_if_unneeded(state, id);
+    true
+}
 
-    /// Handles the coordinator's report on a kept stream table, or on its deleted base table. False for any other table.
-    pub(crate) fn report_kept_stream(&mut self, id: TableId, progress: &Progress) -> bool {
-        let kept = self.catalog.incomplete_stream(id).map_or(id, |it| it.record.id);
-        let Ok(table) = self.changeable(kept) else { return false };
-        let Some(base) = &mut table.settings.deleted_base else { return false };
-        if progress.is_stream_full {
-            tracing::warn!(
-                "a disk is full: deleting the stream of the deleted table {} early",
-                base.name
-            );
-            self.delete(kept);
-        } else if kept != id && progress.applied >= base.revision {
-            base.is_complete = true;
-            table.settings.revision += 1;
-            let record = table.record.clone();
-            self.write_table(&record, None);
+/// Drops the streams of the deleted table `id` if they lack its last changes.
+pub(crate) fn abandon(state: &mut SystemState, id: TableId, reason: &str) {
+    let Some(kept) = state.catalog.incomplete_stream(id).map(|it| it.record.id) else { return };
+    let name = &state.catalog.table(id).expect("it has a stream table").name;
+    tracing::warn!("deleting the stream of the deleted table {name} early, because {reason}");
+    state.delete(kept);
+}
+
+/// Deletes a kept stream table whose records have all expired. `expiry_micros` gives the time by which data
+/// expires, if that is known.
+#[inline]
+pub fn expire(state: &mut SystemState, expiry_micros: impl FnOnce() -> Option<u64>) {
+    if let Some(&(at, id)) = state.kept_streams.by_expiry.first()
+        && Some(at) <= expiry_micros()
+        && state.may_work()
+    {
+        state.kept_streams.by_expiry.pop_first();
+        if state.catalog.is_usable(id) {
+            state.delete(id);
         }
-        self.drop_if_unneeded(id);
-        true
     }
+}
 
-    /// Drops the streams of the deleted table `id` if they lack its last changes.
-    pub(crate) fn abandon_stream(&mut self, id: TableId, reason: &str) {
-        let Some(kept) = self.catalog.incomplete_stream(id).map(|it| it.record.id) else { return };
-        let name = &self.catalog.table(id).expect("it has a stream table").name;
-        tracing::warn!("deleting the stream of the deleted table {name} early, because {reason}");
-        self.delete(kept);
-    }
-
-    /// Deletes a kept stream table whose records have all expired. `expiry_micros` is the time by which data expires.
-    #[inline]
-    pub fn expire_kept_stream(&mut self, expiry_micros: u64) {
-        if let Some(&(at, id)) = self.kept_streams.by_expiry.first()
-            && at <= expiry_micros
-            && self.may_work()
-        {
-            self.kept_streams.by_expiry.pop_first();
-            if self.catalog.is_usable(id) {
-                self.delete(id);
-            }
-        }
+/// Drops a kept stream that lacks records, because a recovery has lost writes of the table `id`: the stream table itself,
+/// or its deleted base table.
+pub(crate) fn discard_after_loss(state: &mut SystemState, id: TableId) {
+    abandon(state, id, "a recovery has lost its last changes");
+    let base = state.catalog.settings(id).and_then(|it| it.deleted_base.as_ref());
+    if let Some(base) = base.filter(|_| state.catalog.is_usable(id)) {
+        tracing::warn!(
+            "deleting the stream of the deleted table {}, which has lost records",
+            base.name
+        );
+        state.delete(id);
     }
 }

@@ -6,7 +6,7 @@ pub(super) mod changes;
 pub(super) mod creations;
 pub(super) mod features;
 pub(super) mod homes;
-pub(super) mod kept_streams;
+pub mod kept_streams;
 pub(super) mod losses;
 pub(super) mod members;
 pub(super) mod settings;

@@ -9,6 +9,7 @@ use forebay_core::table::{
 
 use super::*;
 use crate::cluster::LeadershipChange::{TableZones, Zones};
+use crate::cluster::tables::kept_streams;
 
 const DECLARED: Capacity = Capacity::Provisioned { read_units: 3, write_units: 4 };
 
@@ -184,12 +185,36 @@ fn a_deleted_tables_stream_stays_until_it_expires_wherever_the_lead_changes() {
 
         let expires_micros = report.revision + forebay_core::derived::stream::STORED_MICROS;
         for (micros, kept) in [(expires_micros - 1, Some(streams)), (expires_micros, None)] {
-            world.state.expire_kept_stream(micros);
+            kept_streams::expire(&mut world.state, || Some(micros));
             world.settle_derived();
             assert_eq!(world.kept_stream("~"), kept);
         }
         world.check();
     }
+}
+
+#[test]
+fn a_recovery_that_loses_records_drops_a_deleted_tables_stream() {
+    for has_lost_base in [false, true] {
+        let (mut world, shop) = World::with_index();
+        world.state.delete(shop);
+        world.await_drain(shop);
+        let lost = if has_lost_base { shop } else { world.kept_stream("~").unwrap() };
+        world.state.resync(shop, &[(lost, false)].into(), 1);
+        world.settle_derived();
+        assert!(world.items.is_empty());
+    }
+}
+
+#[test]
+fn a_table_with_a_stream_gives_up_its_name_while_a_zone_is_down() {
+    let (mut world, shop) = World::with_index();
+    let shards = world.groups.iter().map(|(_, peer)| *peer);
+    let az = |peer: &Peer| topology().nodes[node_of(*peer)].az;
+    world.away = shards.filter(|peer| az(peer) == 0).collect();
+    world.state.delete(shop);
+    world.await_drain(shop);
+    assert!(world.state.catalog.named("shop").is_none());
 }
 
 #[test]

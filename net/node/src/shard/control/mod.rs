@@ -235,6 +235,7 @@ impl Control {
             ShardMessage::Policy(policy) => (StepKind::Policy, TableId(0), policy.to_json()),
             ShardMessage::Topology { .. }
             | ShardMessage::AcceptTime
+            | ShardMessage::ClockMayStop
             | ShardMessage::Hold(_)
             | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")

@@ -425,7 +425,7 @@ impl Control {
         }
         let lead = self.system.leader_mut()?;
         lead.work(now);
-        lead.expire_kept_stream(groups.expiry_micros());
+        crate::cluster::kept_streams::expire(lead, || groups.confirmed_expiry_micros());
         self.system.propose_writes(groups, requests);
         let lead = self.system.leader_mut()?;
         let (orders, answers, wake_at) =

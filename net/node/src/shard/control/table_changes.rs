@@ -213,6 +213,7 @@ impl Control {
                     requests.connections.announce(&after);
                 }
             }
+            ShardMessage::ClockMayStop => groups.clock_may_stop = true,
             ShardMessage::AcceptTime => groups.accept_time(),
             ShardMessage::Hold(is_held) => {
                 self.settings.is_held = is_held;

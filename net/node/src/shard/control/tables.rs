@@ -149,11 +149,16 @@ impl Control {
         }
         let (table, status) = named(lead, request.name.get())?;
         if status != TableStatus::Active {
-            return Err(Refusal::constant(
-                ErrorCode::TableNotActive,
-                "the table is being created or deleted",
-            )
-            .retry_after(100 * Nanos::PER_MILLI));
+            let mut words = "the table is being created or deleted".to_owned();
+            if status == TableStatus::Deleting {
+                let name = forebay_core::archive::retired_name(table.0);
+                words += &format!(
+                    "; if that does not end, delete the table {name} to give up its last writes"
+                );
+            }
+            return Err(
+                Refusal::new(ErrorCode::TableNotActive, words).retry_after(100 * Nanos::PER_MILLI)
+            );
         }
         if lead.catalog.settings(table).is_some_and(|settings| settings.deletion_protection)
             && !lead.catalog.is_closed(table)

@@ -109,6 +109,11 @@ impl Groups {
         self.unix_micros().saturating_sub(self.clock.jump_millis().unsigned_abs() * 1_000)
     }
 
+    /// The same, unless it may still be one wrong clock's.
+    pub(in crate::shard) fn confirmed_expiry_micros(&self) -> Option<u64> {
+        (!self.clock.awaits_reading(self.cluster(), self.now)).then(|| self.expiry_micros())
+    }
+
     /// Lets data expire by the time to which the clocks have jumped.
     pub(in crate::shard) fn accept_time(&mut self) {
         if self.clock.jump_millis() != 0 {

@@ -321,6 +321,10 @@ impl Groups {
             };
             return Err(Refusal::new(ErrorCode::TooStale, words));
         }
+        // The leader's freshness rests on its lease.
+        if millis > 0 && lag == Lag::NONE {
+            self.confirm([group])?;
+        }
         // A reader with a limit tries another replica, instead of waiting for a page that never arrives.
         if millis > 0 && lag != Lag::NONE && self.cluster().is_some_and(Replication::disk_hangs) {
             return Err(Refusal::constant(ErrorCode::TooStale, "this replica's disk hangs"));
