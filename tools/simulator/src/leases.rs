@@ -99,7 +99,7 @@ pub(super) fn lapsed(nodes: &[Node], now: u64) -> u64 {
 /// A shard that would serve a strong read of a table whose name is free.
 pub(super) fn leased_without_name(nodes: &[Node], now: u64) -> Option<String> {
     let shards = || {
-        let running = nodes.iter().filter(|it| it.trusts_leases());
+        let running = nodes.iter().filter(|it| !it.is_lost && !it.clock_may_stop());
         running.filter_map(|it| Some((it.number, it.shard.as_ref()?, it.shell.clock.local(now))))
     };
     let is_free =
@@ -113,7 +113,7 @@ pub(super) fn leased_without_name(nodes: &[Node], now: u64) -> Option<String> {
 /// Two members that hold the lease of one group now.
 pub(super) fn two_leaseholders(nodes: &[Node], now: u64) -> Option<String> {
     let mut held: Vec<(u64, usize)> = Vec::new();
-    for node in nodes.iter().filter(|it| it.trusts_leases()) {
+    for node in nodes.iter().filter(|it| !it.is_lost && !it.clock_may_stop()) {
         let Some(replication) = node.shard.as_ref().and_then(|shard| shard.replication()) else {
             continue;
         };

@@ -403,9 +403,9 @@ impl Node {
         self.number % self.variant.shape.nodes
     }
 
-    /// Whether a lease by its own clock lets it respond.
-    pub(super) fn trusts_leases(&self) -> bool {
-        !self.is_lost && !self.variant.clock_may_stop
+    /// Whether its clock stops in a pause. A lease by that clock then does not let it respond.
+    pub(super) fn clock_may_stop(&self) -> bool {
+        self.variant.clock_may_stop
     }
 
     /// Whether its node has a shard of this number.

@@ -300,7 +300,8 @@ fn servers<'a>(nodes: &'a [Node], table: &TableDescription, now: u64) -> Vec<Ser
 
 /// A key that two members would serve now.
 pub(super) fn served_twice(nodes: &[Node], table: &TableDescription, now: u64) -> Option<String> {
-    let servers = servers(nodes, table, now);
+    let mut servers = servers(nodes, table, now);
+    servers.retain(|it| !it.node.clock_may_stop());
     servers.iter().enumerate().find_map(|(at, one)| {
         // Of what two ranges share, the first key is the last one to be given away.
         let key = one.range.first();
