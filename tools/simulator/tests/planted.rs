@@ -31,7 +31,7 @@ forebay_core::catches! {
     // No lower level catches these.
     Bug::LyingDisk => by_seed(mixed, 0, "does not start"),
     Bug::SkipSecondLook => by_seed(mixed, 4, "without its lease"),
-    Bug::TrustStoppedClock => by_seed(stopping_clocks, 0, "no order of the operations"),
+    Bug::TrustStoppedClock => by_seed(stopping_clocks, 26, "no order of the operations"),
     Bug::TrimByOwnCheckpoint => by_seed(mixed, 0, "is still needed"),
     Bug::ForgetDroppedPeer => by_seed(mixed, 1, "hold the lease"),
     Bug::ReportDrivelessWal => by_seed(drives, 8, "nobody leads"),

@@ -21,7 +21,7 @@ fn short(seed: u64, nodes: usize) -> Options {
 
 #[test]
 fn a_leader_whose_clock_stops_in_a_pause_serves_no_outdated_item() {
-    let stats = clean(&runs::stopping_clocks(0));
+    let stats = clean(&runs::stopping_clocks(26));
     assert!(stats.acknowledged_entries > 50, "{stats:?}");
 }
 
