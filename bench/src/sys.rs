@@ -5,7 +5,6 @@ use forebay_core::plural::counted;
 
 use std::fs;
 use std::io::{self, Read as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -141,30 +140,6 @@ pub(crate) fn on_interrupt(mut act: impl FnMut() + Send + 'static) -> io::Result
     std::thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop)
 }
 
-/// Sends `signal` to the process `pid`, a child of this one that has not been waited for.
-pub(crate) fn signal(pid: u32, signal: libc::c_int) {
-    // SAFETY: no memory is involved. A child that has ended but was not waited for keeps its
-    // number, so the signal reaches nobody else.
-    unsafe { libc::kill(pid as libc::pid_t, signal) };
-}
-
-/// How the child `pid` ended, if it has. It stays to be waited for, so its number is not reused.
-pub(crate) fn ended(pid: u32) -> Option<String> {
-    // SAFETY: a siginfo_t is plain integers, for which zeros are valid; waitid fills it.
-    let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
-    let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
-    // SAFETY: `info` is valid for the call to fill.
-    let result = unsafe { libc::waitid(libc::P_PID, pid, &mut info, flags) };
-    // SAFETY: waitid has filled the union's member for SIGCHLD, or left zeros.
-    let (child, status) = unsafe { (info.si_pid(), info.si_status()) };
-    match (result, child) {
-        (0, 0) => None,
-        (0, _) if info.si_code == libc::CLD_EXITED => Some(format!("exit code {status}")),
-        (0, _) => Some(format!("killed by signal {status}")),
-        _ => Some("no longer a child of this process".to_owned()),
-    }
-}
-
 /// Waits until the child `pid` has ended; its CPU time, user and system, of all threads. It stays to
 /// be waited for, so its number is not reused.
 pub(crate) fn wait_for_cpu_micros(pid: u32) -> io::Result<u64> {
@@ -188,18 +163,6 @@ pub(crate) fn wait_for_cpu_micros(pid: u32) -> io::Result<u64> {
     }
     let micros = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
     Ok(micros(usage.ru_utime) + micros(usage.ru_stime))
-}
-
-/// Takes room on the disk for `bytes` of `file` from `offset` on.
-pub(crate) fn allocate(file: &fs::File, offset: u64, bytes: u64) -> io::Result<()> {
-    // SAFETY: no memory is involved, and the descriptor is open as long as `file` lives.
-    let errno = unsafe {
-        libc::posix_fallocate(file.as_raw_fd(), offset as libc::off_t, bytes as libc::off_t)
-    };
-    match errno {
-        0 => Ok(()),
-        errno => Err(io::Error::from_raw_os_error(errno)),
-    }
 }
 
 /// Bytes that the process has had written to disks, by all its threads; None where the kernel does not count.
@@ -240,29 +203,6 @@ fn stat_sum(pid: u32, first: usize, count: usize) -> Option<u64> {
     // Field 2 is the command's name, which ends with the last parenthesis.
     let fields = stat.rsplit(')').next()?.split_whitespace();
     fields.skip(first - 3).take(count).map(|it| it.parse::<u64>().ok()).sum()
-}
-
-/// CPU time of all threads that these processes have now, in nanoseconds. What ended threads used is not in it.
-pub(crate) fn threads_cpu_nanos(pids: impl Iterator<Item = u32>) -> u64 {
-    named_threads_cpu_nanos(pids, "")
-}
-
-/// The same for the threads whose names begin with `prefix`.
-pub(crate) fn named_threads_cpu_nanos(pids: impl Iterator<Item = u32>, prefix: &str) -> u64 {
-    let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let nanos = |thread: fs::DirEntry| {
-        fs::read_to_string(thread.path().join("comm")).ok()?.strip_prefix(prefix)?;
-        let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        text.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    pids.flat_map(threads).filter_map(nanos).sum()
-}
-
-/// The largest resident memory that the process ever had.
-pub(crate) fn resident_peak_bytes(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 /// Time that the hypervisor gave to other machines, and all time, in ticks over all cores.
@@ -424,7 +364,7 @@ mod tests {
             sum = std::hint::black_box(sum ^ i);
         }
         assert!(thread_cpu_nanos() > before);
-        assert!(threads_cpu_nanos([std::process::id()].into_iter()) > 0);
+        assert!(forebay_launcher::procfs::cpu_nanos([std::process::id()], "") > 0);
     }
 
     #[test]

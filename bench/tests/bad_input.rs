@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use forebay_launcher::require_io_uring;
 
-use crate::support::{Server, said, tool, wait_until_generating};
+use crate::support::{floor, said, tool, wait_until_generating};
 
 /// Every protocol, and what is expected there.
 const SCHEMES: [(&str, &str); 7] = [
@@ -140,14 +140,14 @@ fn a_server_of_another_kind_is_told_from_a_store_whatever_it_does() {
 
 #[test]
 fn a_load_whose_target_dies_ends_and_says_how_much_is_missing() {
-    let Some(mut floor) = Server::floor() else { return };
+    let Some(mut floor) = floor() else { return };
     let args = format!(
         "load --target floor://{} --records 1000000000 --connections 4 --timeout 500",
-        floor.address
+        floor.native()
     );
     let mut tool = tool(&args, &std::env::temp_dir());
     let load = tool.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_until_generating(&load);
+    wait_until_generating(load.id());
     floor.kill();
     let died = Instant::now();
     let output = load.wait_with_output().unwrap();

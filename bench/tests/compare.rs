@@ -1,7 +1,7 @@
 //! Tests `compare` with a floor server and the `forebay` binary next to the tool. The test is
 //! skipped if that binary was not built (`cargo test -p forebay-bench` alone).
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::support::{
     bench, can_store, durable_dir, fails, forebay, signal, succeeds, tool, wait_for,
@@ -63,10 +63,9 @@ fn a_store_that_dies_in_the_middle_is_named_as_the_cause() {
     let mut compare = tool(args, dir.path());
     let child = compare.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let children = format!("/proc/{0}/task/{0}/children", child.id());
-    wait_until_generating(&child);
+    wait_until_generating(child.id());
     let victim = std::fs::read_to_string(children).unwrap();
-    let kill = format!("kill -s KILL {}", victim.split_whitespace().next().unwrap());
-    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    forebay_launcher::signal_pid(victim.split(' ').next().unwrap().parse().unwrap(), "KILL");
     let said = fails(&child.wait_with_output().unwrap(), 3);
     assert!(said.contains("floor-echo died (killed by signal 9)"), "{said}");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -16,8 +16,8 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Hits, OwnedChild, ReadyLine, bench, conditions_and_queries, conditions_and_queries_succeeded,
-    fails, pace, report, succeeds, tool,
+    Hits, bench, conditions_and_queries, conditions_and_queries_succeeded, fails, pace, report,
+    succeeds, tool,
 };
 
 const ACCESS_KEY: &str = "AKIDTEST";
@@ -356,18 +356,11 @@ fn workers_load_their_parts_and_insert_records_of_their_own() {
     let (endpoint, address, pem) = start_tls();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("ca.pem"), pem).unwrap();
-    let worker = || {
-        let mut child = signing(SECRET, "worker --listen 127.0.0.1:0", dir.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let ready = ReadyLine::read(child.stdout.take().unwrap()).unwrap();
-        let place = ready.value("worker").unwrap().to_owned();
-        (OwnedChild(child), place)
-    };
+    let worker =
+        || crate::support::serve(&mut signing(SECRET, "worker --listen 127.0.0.1:0", dir.path()));
     let (a, b) = (worker(), worker());
     let target = format!("--target dynamodb+https://localhost:{} --ca-file ca.pem", address.port());
-    let places = format!("{},{}", a.1, b.1);
+    let places = format!("{},{}", a.value("worker"), b.value("worker"));
     let load = format!("load {target} --records 101 --connections 4 --workers {places}");
     let loaded = succeeds(&signing(SECRET, &load, dir.path()).output().unwrap());
     assert!(loaded.contains("loaded 101 records"), "{loaded}");

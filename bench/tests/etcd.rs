@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use forebay_launcher::require_program;
 
-use crate::support::stores::{ETCD, Store};
+use crate::support::stores::{Peer, Store};
 use crate::support::{
     Hits, bench, can_store, conditions_and_queries, conditions_and_queries_succeeded, durable_dir,
     fails, pace, report, succeeds,
@@ -12,7 +12,7 @@ use crate::support::{
 
 #[test]
 fn load_then_run_gives_a_report_of_hits() {
-    let Some(etcd) = Store::start(ETCD) else { return };
+    let Some(etcd) = Store::start(Peer::Etcd) else { return };
     let hits = Hits {
         records: 2000,
         value_bytes: 50,
@@ -25,7 +25,7 @@ fn load_then_run_gives_a_report_of_hits() {
 
 #[test]
 fn conditional_puts_and_queries_succeed_on_loaded_records_and_fail_on_others() {
-    let Some(etcd) = Store::start(ETCD) else { return };
+    let Some(etcd) = Store::start(Peer::Etcd) else { return };
     conditions_and_queries(etcd.dir.path());
     let run = format!(
         "run --target TARGET --workload conditions.toml --duration 1 --warmup 0 --report r {}",
@@ -45,7 +45,7 @@ fn conditional_puts_and_queries_succeed_on_loaded_records_and_fail_on_others() {
 /// Larger than HTTP/2's first windows in both directions, and than a frame.
 #[test]
 fn large_values_pass_the_flow_control_of_both_sides() {
-    let Some(etcd) = Store::start(ETCD) else { return };
+    let Some(etcd) = Store::start(Peer::Etcd) else { return };
     let hits = Hits {
         records: 40,
         value_bytes: 300_000,
@@ -58,7 +58,7 @@ fn large_values_pass_the_flow_control_of_both_sides() {
 
 #[test]
 fn a_ledger_on_etcd_is_kept() {
-    let Some(etcd) = Store::start(ETCD) else { return };
+    let Some(etcd) = Store::start(Peer::Etcd) else { return };
     succeeds(&etcd.bench(&format!(
         "run --target TARGET --workload ledger --ledger ledger --records 100 --connections 4 \
          --depth 2 --duration 1 {}",

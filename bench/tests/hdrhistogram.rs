@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Server, bench, report, said, skip, succeeds};
+use crate::support::{bench, floor, report, said, skip, succeeds};
 
 /// Reads a log and prints what it sums up to; then, for each line of the percentile file, what the
 /// tool finds at that percentile and how many samples at most as large it counts.
@@ -70,7 +70,7 @@ fn python() -> Result<PathBuf, String> {
 #[test]
 #[cfg_attr(quick, ignore = "slow")]
 fn a_standard_tool_opens_the_raw_histograms_and_finds_the_reports_numbers() {
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     let python = match python() {
         Ok(python) => python,
         Err(why) => return skip(format!("it needs Python's hdrhistogram: {why}")),
@@ -79,7 +79,7 @@ fn a_standard_tool_opens_the_raw_histograms_and_finds_the_reports_numbers() {
     let args = format!(
         "run --target floor://{} --workload a --records 1000 --connections 4 --duration 3 --warmup 1 \
          --rate 3000 --report r",
-        floor.address
+        floor.native()
     );
     succeeds(&bench(&args, dir.path()));
     let r = dir.path().join("r");

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support;
-use crate::support::{OwnedChild, Server, durable_dir, forebay, report, succeeds, tool};
+use crate::support::{OwnedChild, dev, durable_dir, forebay, report, succeeds, tool};
 
 /// What a partition gives here: little, so that any machine asks for more.
 const WRITE_UNITS: u64 = 40;
@@ -24,11 +24,9 @@ fn writes_of(top: &str) -> u64 {
 fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_follows() {
     let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
-    let cap = WRITE_UNITS.to_string();
-    let args =
-        ["dev", "--nodes", "1", "--data", "data", "--native", "127.0.0.1:0", "--http", "off"];
-    let more = ["--split-by-load", "--partition-write-units", &cap, "--checkpoint-seconds", "1"];
-    let node = Server::start(&forebay, &[&args[..], &more].concat(), dir.path());
+    let options =
+        format!("--split-by-load --partition-write-units {WRITE_UNITS} --checkpoint-seconds 1");
+    let Some(node) = dev("io_uring", &options, dir.path()) else { return };
     let ask = |words: &[&str]| succeeds(&Command::new(&forebay).args(words).output().unwrap());
     let scenario = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/hot-partition.toml");
     let text = std::fs::read_to_string(scenario).unwrap();
@@ -36,16 +34,16 @@ fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_f
     let (text, _) = text.split_once("[[phase]]").unwrap();
     let text = text.replace("10_000", "1000").replace("= 64", "= 8").replace("= 16", "= 4");
     std::fs::write(dir.path().join("hot.toml"), text).unwrap();
-    let common = format!("--target forebay://{} --table hot --scenario hot.toml", node.address);
+    let common = format!("--target forebay://{} --table hot --scenario hot.toml", node.native());
     succeeds(&tool(&format!("load {common}"), dir.path()).output().unwrap());
-    let table = ask(&["admin", "table", &node.address, "hot", "--on-demand"]);
+    let table = ask(&["admin", "table", node.value("native"), "hot", "--on-demand"]);
     assert!(table.contains("1 partition: on demand"), "{table}");
 
     let run = format!("run {common} --warmup 0 --duration 600 --timeout 60000 --report hot");
     let mut load = OwnedChild(tool(&run, dir.path()).stdout(Stdio::null()).spawn().unwrap());
     let began = Instant::now();
     let wait_for = |what: &str, is_there: &dyn Fn(&str) -> bool| loop {
-        let top = ask(&["top", &node.address, "--once"]);
+        let top = ask(&["top", node.value("native"), "--once"]);
         if is_there(&top) {
             println!("{what} after {:.0} s:\n{top}", began.elapsed().as_secs_f64());
             return;
@@ -55,7 +53,7 @@ fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_f
     wait_for("throttle", &|top| top.contains("a partition is at its limit"));
     wait_for("division", &|top| top.contains("hot: split where its load halves"));
     wait_for("throughput", &|top| writes_of(top) * 10 >= WRITE_UNITS * 15);
-    let heat = ask(&["admin", "heat", &node.address, "hot"]);
+    let heat = ask(&["admin", "heat", node.value("native"), "hot"]);
     assert!(heat.contains("split where its load halves"), "{heat}");
 
     support::signal(&load.0, "INT");

@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use crate::support::{
-    Server, report, said, signal, tool, wait_until_generating, wait_until_measured,
+    floor, report, said, signal, tool, wait_until_generating, wait_until_measured,
 };
 
 fn begin(args: &str, dir: &std::path::Path) -> Child {
@@ -15,12 +15,12 @@ fn begin(args: &str, dir: &std::path::Path) -> Child {
 #[test]
 fn an_interrupted_run_reports_the_part_that_ran_and_says_so() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     for (name, mode) in [("open", "--rate 1000"), ("closed", "--think-time 1")] {
         let args = format!(
             "run --target floor://{} --workload gets --records 100 --connections 2 --duration 40 --warmup 1 \
              {mode} --report {name}",
-            floor.address
+            floor.native()
         );
         let run = begin(&args, dir.path());
         wait_until_measured(&dir.path().join(name));
@@ -50,14 +50,14 @@ fn an_interrupted_run_reports_the_part_that_ran_and_says_so() {
 #[test]
 fn a_run_that_is_interrupted_in_its_warm_up_has_nothing_to_report() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     let args = format!(
         "run --target floor://{} --workload gets --records 100 --connections 2 --duration 40 --warmup 30 \
          --think-time 1 --report r",
-        floor.address
+        floor.native()
     );
     let run = begin(&args, dir.path());
-    wait_until_generating(&run);
+    wait_until_generating(run.id());
     signal(&run, "INT");
     let output = run.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(6), "{}", said(&output));
@@ -68,16 +68,16 @@ fn a_run_that_is_interrupted_in_its_warm_up_has_nothing_to_report() {
 #[test]
 fn the_second_signal_ends_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     let args = format!(
         "run --target floor://{} --workload gets --records 100 --connections 2 --duration 40 --warmup 0 \
          --think-time 1 --timeout 60000",
-        floor.address
+        floor.native()
     );
     let run = begin(&args, dir.path());
-    wait_until_generating(&run);
+    wait_until_generating(run.id());
     // What is under way stays so: the run waits for it after the first signal.
-    floor.pause();
+    floor.signal("STOP");
     std::thread::sleep(Duration::from_millis(300));
     signal(&run, "INT");
     std::thread::sleep(Duration::from_millis(2_000));

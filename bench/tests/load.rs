@@ -1,15 +1,13 @@
 //! Tests bulk loads that verify their ledger afterwards.
 
-use crate::support::{Server, bench, durable_dir, fails, forebay, succeeds};
+use crate::support::{bench, dev, durable_dir, fails, succeeds};
 
 #[test]
 fn a_load_keeps_a_ledger_reads_it_back_and_says_how_long_nothing_succeeded() {
-    let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
-    let args = "dev --nodes 1 --memory 64MiB --log 64MiB --no-pin --data data --native 127.0.0.1:0 --http off";
-    let args: Vec<&str> = args.split(' ').collect();
-    let node = Server::start(&forebay, &args, dir.path());
-    let load = format!("load --target forebay://{} --records 3k", node.address);
+    let options = "--memory 64MiB --log 64MiB --no-pin";
+    let Some(node) = dev("io_uring", options, dir.path()) else { return };
+    let load = format!("load --target forebay://{} --records 3k", node.native());
     let kept = format!("{load} --value-sizes uniform:20-3000 --ledger noted");
     let said = succeeds(&bench(&format!("{kept} --verify"), dir.path()));
     assert!(said.contains("longest gap without a success"), "{said}");
@@ -18,7 +16,7 @@ fn a_load_keeps_a_ledger_reads_it_back_and_says_how_long_nothing_succeeded() {
         "{said}"
     );
     // A second load is a later one, also by a file that knows only the first.
-    let verify = format!("verify-ledger --target forebay://{} --ledger first", node.address);
+    let verify = format!("verify-ledger --target forebay://{} --ledger first", node.native());
     std::fs::copy(dir.path().join("noted"), dir.path().join("first")).unwrap();
     succeeds(&bench(&kept, dir.path()));
     let said = succeeds(&bench(&verify, dir.path()));

@@ -7,12 +7,12 @@ use std::process::Stdio;
 
 use forebay_core::testing::or_soak;
 
-use crate::support::stores::{REDIS, Store, free_port};
+use crate::support::stores::{Peer, Store};
 use crate::support::{Hits, bench, fails, report, succeeds, tool, wait_for};
 
 #[test]
 fn load_then_run_gives_a_report_of_hits() {
-    let Some(redis) = Store::start(REDIS) else { return };
+    let Some(redis) = Store::start(Peer::Redis) else { return };
     let hits = Hits {
         records: 2000,
         value_bytes: 50,
@@ -28,7 +28,7 @@ fn load_then_run_gives_a_report_of_hits() {
 
 #[test]
 fn an_open_loop_offers_exactly_its_rate() {
-    let Some(redis) = Store::start(REDIS) else { return };
+    let Some(redis) = Store::start(Peer::Redis) else { return };
     let text = succeeds(&redis.bench(
         "run --target TARGET --workload puts --records 100 --connections 16 --threads 2 \
          --rate 1000 --duration 2 --warmup 1 --report r",
@@ -40,7 +40,7 @@ fn an_open_loop_offers_exactly_its_rate() {
 
 #[test]
 fn a_ledger_outlives_its_store_and_betrays_a_lost_write() {
-    let Some(mut redis) = Store::start(REDIS) else { return };
+    let Some(mut redis) = Store::start(Peer::Redis) else { return };
     let args = format!(
         "run --target {} --workload ledger --ledger ledger --records 200 --connections 4 --depth 2 \
          --duration 60",
@@ -49,14 +49,14 @@ fn a_ledger_outlives_its_store_and_betrays_a_lost_write() {
     let run = tool(&args, redis.dir.path()).stdout(Stdio::piped()).spawn().unwrap();
     let ledger = redis.dir.path().join("ledger");
     wait_for("recorded puts", || ledger.metadata().is_ok_and(|file| file.len() > 5_000));
-    redis.kill();
+    redis.process.kill();
     let text = succeeds(&run.wait_with_output().unwrap());
     assert!(text.contains("acknowledged puts recorded"), "{text}");
 
     redis.restart();
     let verify = "verify-ledger --target TARGET --ledger ledger";
     assert!(succeeds(&redis.bench(verify)).contains("0 missing, 0 stale, 0 damaged"));
-    let mut stream = TcpStream::connect(("127.0.0.1", redis.port)).unwrap();
+    let mut stream = TcpStream::connect(redis.addresses[0]).unwrap();
     stream.write_all(b"FLUSHALL\r\n").unwrap();
     stream.read_exact(&mut [0; 5]).unwrap();
     let output = redis.bench(verify);
@@ -67,15 +67,15 @@ fn a_ledger_outlives_its_store_and_betrays_a_lost_write() {
 #[test]
 fn what_cannot_work_says_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_port();
+    let port = forebay_launcher::free_address().unwrap().port();
     for scheme in ["redis", "forebay", "floor"] {
         let args = format!("run --target {scheme}://127.0.0.1:{port} --workload gets");
         let words = fails(&bench(&args, dir.path()), 3);
         assert!(words.contains(&format!("127.0.0.1:{port}")) && words.contains("start"), "{words}");
     }
-    let Some(redis) = Store::start(REDIS) else { return };
+    let Some(redis) = Store::start(Peer::Redis) else { return };
     let words = fails(&redis.bench("run --target TARGET --workload e"), 2);
     assert!(words.contains("no ordered key space"), "{words}");
-    let wrong = format!("run --target forebay://127.0.0.1:{} --workload gets", redis.port);
+    let wrong = format!("run --target forebay://{} --workload gets", redis.addresses[0]);
     fails(&bench(&wrong, dir.path()), 3);
 }

@@ -4,17 +4,18 @@
 use std::fs;
 
 use crate::support::{
-    Server, bench, durable_dir, fails, forebay, report, said, succeeds, tool, wait_until_measured,
+    bench, dev, durable_dir, fails, floor, forebay, report, said, succeeds, tool,
+    wait_until_measured,
 };
 
 #[test]
 fn a_report_has_its_page_its_picture_its_numbers_and_its_raw_histograms() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     let args = format!(
         "run --target floor://{} --workload a --records 1000 --connections 4 --duration 2 --warmup 1 \
          --rate 2000 --arrivals poisson --seed 7 --report r",
-        floor.address
+        floor.native()
     );
     succeeds(&bench(&args, dir.path()));
     let r = dir.path().join("r");
@@ -64,12 +65,12 @@ fn a_report_has_its_page_its_picture_its_numbers_and_its_raw_histograms() {
 #[test]
 fn a_second_report_into_a_directory_is_the_only_one_there() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     for (workload, files) in [("a", 7), ("gets", 5)] {
         let args = format!(
             "run --target floor://{} --workload {workload} --records 1k --connections 2 --duration 1s \
              --warmup 0 --rate 0.5k --value-bytes 1KB --report r",
-            floor.address
+            floor.native()
         );
         succeeds(&bench(&args, dir.path()));
         assert_eq!(fs::read_dir(dir.path().join("r")).unwrap().count(), files, "{workload}");
@@ -82,11 +83,11 @@ fn a_second_report_into_a_directory_is_the_only_one_there() {
 #[test]
 fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut floor) = Server::floor() else { return };
+    let Some(mut floor) = floor() else { return };
     let args = format!(
         "run --target floor://{} --workload gets --records 100 --connections 2 --duration 5 --warmup 0 \
          --rate 1000 --timeout 300 --report r",
-        floor.address
+        floor.native()
     );
     let run = tool(&args, dir.path())
         .stdout(std::process::Stdio::piped())
@@ -126,10 +127,10 @@ fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
 
 #[test]
 fn a_full_disk_for_the_report_has_its_own_exit_code_and_spares_no_words() {
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     let run = format!(
         "run --target floor://{} --workload gets --records 100 --duration 1 --warmup 0 --rate 200 --report r",
-        floor.address
+        floor.native()
     );
     for full in [".report.json.partial", "get.hlog", ".report.html.partial"] {
         let dir = tempfile::tempdir().unwrap();
@@ -145,12 +146,12 @@ fn a_full_disk_for_the_report_has_its_own_exit_code_and_spares_no_words() {
 #[test]
 fn diff_names_what_differs_before_any_ratio() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     for (name, depth) in [("a", 1), ("b", 1), ("c", 4)] {
         let args = format!(
             "run --target floor://{} --workload gets --records 100 --connections 2 --depth {depth} \
              --think-time 1 --duration 1 --warmup 0 --report {name}",
-            floor.address
+            floor.native()
         );
         let text = succeeds(&bench(&args, dir.path()));
         assert!(text.contains("coordinated omission"), "a closed loop says what it is");
@@ -189,9 +190,9 @@ fn run_spawn_alone_starts_the_store_and_reports() {
 #[test]
 fn results_of_the_portable_driver_carry_a_warning() {
     let dir = durable_dir();
-    let Some(node) = Server::dev("portable", dir.path()) else { return };
+    let Some(node) = dev("portable", "", dir.path()) else { return };
     for command in ["run --workload puts --warmup 0 --rate 100 --report r", "transfers --latency"] {
-        let args = format!("{command} --duration 1 --target forebay://{}", node.address);
+        let args = format!("{command} --duration 1 --target forebay://{}", node.native());
         let text = succeeds(&bench(&args, dir.path()));
         assert!(text.contains("uses the portable driver"), "{text}");
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use forebay_launcher::relay::{Relay, Way};
 
-use crate::support::{Server, bench, durable_dir, fails, report, succeeds};
+use crate::support::{bench, dev, durable_dir, fails, floor, report, succeeds};
 
 /// The example at `path` with phases of a second, few records and a rate that any machine takes.
 fn shortened(path: &Path, dir: &Path) -> PathBuf {
@@ -73,26 +73,26 @@ fn run_examples(target: &str, is_store: bool, dir: &Path) {
 #[test]
 fn every_example_runs_against_the_bare_echo() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
-    run_examples(&format!("floor://{}", floor.address), false, dir.path());
+    let Some(floor) = floor() else { return };
+    run_examples(&format!("floor://{}", floor.native()), false, dir.path());
 }
 
 #[test]
 #[cfg_attr(quick, ignore = "slow")]
 fn every_example_runs_against_a_node_without_an_error() {
     let dir = durable_dir();
-    let Some(node) = Server::dev("io_uring", dir.path()) else { return };
-    run_examples(&format!("forebay://{}", node.address), true, dir.path());
+    let Some(node) = dev("io_uring", "", dir.path()) else { return };
+    run_examples(&format!("forebay://{}", node.native()), true, dir.path());
 }
 
 #[test]
 fn a_search_finds_a_rate_confirms_it_and_says_every_step() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(floor) = Server::floor() else { return };
+    let Some(floor) = floor() else { return };
     // One connection carries at most three operations a second over this link, so the search is short.
     let (mut relay, listener) = (Relay::new(2), TcpListener::bind("127.0.0.1:0").unwrap());
     let slow = listener.local_addr().unwrap();
-    relay.forward(listener, floor.address.parse().unwrap(), [0, 1]).unwrap();
+    relay.forward(listener, floor.native(), [0, 1]).unwrap();
     relay.set(0, 1, Way::Late(Duration::from_millis(300)));
     let output = bench(
         &format!(

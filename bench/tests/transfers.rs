@@ -1,8 +1,9 @@
 //! `transfers` against stores that it starts. The test under faults is `tools/tests/transactions.rs`.
 
-use forebay_launcher::{http, require_program};
+use forebay_launcher::metrics::Metrics;
+use forebay_launcher::require_program;
 
-use crate::support::{Server, bench, durable_dir, forebay, numbers_after, succeeds};
+use crate::support::{bench, dev, durable_dir, forebay, numbers_after, succeeds};
 
 #[test]
 #[cfg_attr(quick, ignore = "slow")]
@@ -20,8 +21,8 @@ fn transfers_are_verified_in_forebay_and_etcd_and_their_rates_are_compared() {
 #[test]
 fn the_latency_of_transactions_is_compared_with_a_puts() {
     let dir = durable_dir();
-    let Some(node) = Server::dev("io_uring", dir.path()) else { return };
-    let args = format!("transfers --target forebay://{} --latency --duration 1", node.address);
+    let Some(node) = dev("io_uring", "", dir.path()) else { return };
+    let args = format!("transfers --target forebay://{} --latency --duration 1", node.native());
     let text = succeeds(&bench(&args, dir.path()));
     let micros = |(value, unit): (f64, &str)| match unit {
         "s," => value * 1e6,
@@ -35,8 +36,8 @@ fn the_latency_of_transactions_is_compared_with_a_puts() {
         // The printed medians have three digits.
         assert!((median / medians[0] - ratio).abs() <= 0.01 + ratio * 0.011, "{text}");
     }
-    let metrics = http::get(node.ready.value("http").unwrap().parse().unwrap(), "/metrics");
-    let metrics = String::from_utf8(metrics.unwrap()).unwrap();
-    let served = numbers_after(&metrics, "forebay_shard_transaction_partitions{shard=\"0\"}");
-    assert_eq!(served[0].0, 2.0, "partitions that have served transactions");
+    let served = Metrics::read(node.http())
+        .unwrap()
+        .series("forebay_shard_transaction_partitions{shard=\"0\"}");
+    assert_eq!(served, Some(2.0), "partitions that have served transactions");
 }

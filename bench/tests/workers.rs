@@ -7,43 +7,28 @@ use std::process::{Child, Command, Output, Stdio};
 
 use crate::support::tap::Tap;
 use crate::support::{
-    OwnedChild, ReadyLine, Server, report, said, signal, skip, thread_status, tool, wait_for,
+    Process, floor, report, said, serve, signal, skip, thread_status, tool, wait_for,
     wait_until_generating, wait_until_measured,
 };
 
-/// A worker on a port that the kernel chooses, gone with its owner.
-struct Worker {
-    child: OwnedChild,
-    address: String,
+/// Starts a worker on a free port. `program` is the tool, or a wrapper that ends with the tool's path.
+fn worker_of(program: &mut Command) -> Process {
+    serve(program.args(["worker", "--listen", "127.0.0.1:0"]))
 }
 
-impl Worker {
-    fn start() -> Worker {
-        Worker::start_as(&mut Command::new(env!("CARGO_BIN_EXE_forebay-bench")))
-    }
+fn worker() -> Process {
+    worker_of(&mut Command::new(env!("CARGO_BIN_EXE_forebay-bench")))
+}
 
-    /// `program` ends with the tool's own name.
-    fn start_as(program: &mut Command) -> Worker {
-        let mut child = program
-            .args(["worker", "--listen", "127.0.0.1:0"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let ready = ReadyLine::read(child.stdout.take().unwrap()).unwrap();
-        let address = ready.value("worker").unwrap().to_owned();
-        Worker { child: OwnedChild(child), address }
-    }
-
-    fn wait_until_free(&self) {
-        wait_for("the session's end", || thread_status(&self.child.0, "session").is_none());
-    }
+fn wait_until_free(worker: &Process) {
+    wait_for("the session's end", || thread_status(worker.pid(), "session").is_none());
 }
 
 /// A bare echo, two workers, and a directory for reports.
 struct Scene {
     dir: tempfile::TempDir,
-    floor: Server,
-    workers: [Worker; 2],
+    floor: Process,
+    workers: [Process; 2],
 }
 
 impl Scene {
@@ -51,20 +36,20 @@ impl Scene {
     fn set() -> Option<Scene> {
         Some(Scene {
             dir: tempfile::tempdir().unwrap(),
-            floor: Server::floor()?,
-            workers: [Worker::start(), Worker::start()],
+            floor: floor()?,
+            workers: [worker(), worker()],
         })
     }
 
     fn places(&self) -> [String; 2] {
-        self.workers.each_ref().map(|worker| worker.address.clone())
+        self.workers.each_ref().map(|worker| worker.value("worker").to_owned())
     }
 
     /// A run against the echo by the workers at `places`.
     fn words(&self, words: &str, places: &[String; 2]) -> String {
         format!(
             "run --target floor://{} --workers {} {words}",
-            self.floor.address,
+            self.floor.native(),
             places.join(",")
         )
     }
@@ -157,7 +142,7 @@ fn a_worker_whose_clock_is_a_day_ahead_starts_with_the_others() {
         return;
     }
     let Some(mut scene) = Scene::set() else { return };
-    scene.workers[1] = Worker::start_as(unshare().arg(env!("CARGO_BIN_EXE_forebay-bench")));
+    scene.workers[1] = worker_of(unshare().arg(env!("CARGO_BIN_EXE_forebay-bench")));
     let output = scene.run(
         "--workload gets --records 100 --connections 2 --duration 2 --warmup 0 --rate 1000 --report r",
     );
@@ -202,7 +187,7 @@ fn of_a_lost_worker_the_report_has_every_interval_that_it_had_told_whole_and_not
         );
         if matches!(loss, Loss::Killed) {
             wait_for("intervals", || taps[1].told().len() >= TOLD);
-            scene.workers[1].child.kill();
+            scene.workers[1].kill();
         }
         let output = run.wait_with_output().unwrap();
         assert!(output.status.success(), "{loss:?}: {}", said(&output));
@@ -248,13 +233,13 @@ fn a_coordinator_that_dies_leaves_its_workers_free_for_the_next() {
         )
     };
     let mut first = scene.begin(&run(60), &scene.places());
-    wait_until_generating(&scene.workers[0].child.0);
+    wait_until_generating(scene.workers[0].pid());
     let second = scene.run(&run(1));
     assert_eq!(second.status.code(), Some(3), "{}", said(&second));
     assert!(said(&second).contains("busy"), "{}", said(&second));
     first.kill().unwrap();
     first.wait().unwrap();
-    scene.workers.iter().for_each(Worker::wait_until_free);
+    scene.workers.iter().for_each(wait_until_free);
     let third = scene.run(&run(1));
     assert!(third.status.success(), "{}", said(&third));
 }
@@ -278,19 +263,19 @@ fn a_worker_that_cannot_take_part_is_named_before_any_load() {
     let load = |target: &str, places: &str| {
         format!("load --target {target} --records 100 --connections 4 --workers {places}")
     };
-    let Some(floor) = Server::floor() else { return };
-    let worker = Worker::start();
-    let url = format!("floor://{}", floor.address);
+    let Some(floor) = floor() else { return };
+    let worker = worker();
+    let url = format!("floor://{}", floor.native());
     let place = nobody.to_string();
     // The target is what the worker cannot reach; it says so in its own words.
     let gone = format!("floor://{nobody}");
     for command in [run, load] {
         fails(&command(&url, &place), &[&place, "cannot connect", "forebay-bench worker"]);
-        let words = [&worker.address, "cannot run its share", &place];
-        fails(&command(&gone, &worker.address), &words);
+        let words = [worker.value("worker"), "cannot run its share", &place];
+        fails(&command(&gone, worker.value("worker")), &words);
         // And it is there for the next one all the same.
         let dir = tempfile::tempdir().unwrap();
-        let output = tool(&command(&url, &worker.address), dir.path()).output().unwrap();
+        let output = tool(&command(&url, worker.value("worker")), dir.path()).output().unwrap();
         assert!(output.status.success(), "{}", said(&output));
     }
 
@@ -343,7 +328,7 @@ fn a_load_that_loses_a_worker_fails_and_says_who() {
     let Some(mut scene) = Scene::set() else { return };
     let load = |scene: &Scene, records: u64| {
         let places = scene.places().join(",");
-        let target = &scene.floor.address;
+        let target = scene.floor.native();
         format!(
             "load --target floor://{target} --records {records} --connections 4 --depth 1 \
              --workers {places}"
@@ -351,14 +336,14 @@ fn a_load_that_loses_a_worker_fails_and_says_who() {
     };
     let mut long = tool(&load(&scene, 1_000_000_000), scene.dir.path());
     let long = long.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_until_generating(&scene.workers[0].child.0);
-    scene.workers[0].child.kill();
+    wait_until_generating(scene.workers[0].pid());
+    scene.workers[0].kill();
     let output = long.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{}", said(&output));
-    let lost = &scene.workers[0].address;
+    let lost = scene.workers[0].value("worker");
     assert!(said(&output).contains(&format!("worker {lost}: ")), "{}", said(&output));
-    scene.workers[0] = Worker::start();
-    scene.workers[1].wait_until_free();
+    scene.workers[0] = worker();
+    wait_until_free(&scene.workers[1]);
     let again = tool(&load(&scene, 5_001), scene.dir.path()).output().unwrap();
     assert!(said(&again).contains("loaded 5001 records"), "{}", said(&again));
 }

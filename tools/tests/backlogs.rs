@@ -11,6 +11,7 @@ use forebay_core::message::{ConfigureTableRequest, ConfigureTarget, CreateTableR
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Projected, StreamView, TableSettings,
 };
+use forebay_launcher::metrics::Metrics;
 use forebay_net::client::{Client, StreamStart, Table};
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
@@ -20,7 +21,7 @@ use crate::region_faults::start;
 use crate::support::nodes::{PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, stdout};
 use crate::support::writers::{put_patiently, read_patiently, repeat};
-use crate::support::{http, released, scratch};
+use crate::support::{released, scratch};
 
 pub(crate) const TABLE: &str = "things";
 const KEYS: u64 = 10;
@@ -102,10 +103,7 @@ impl Things {
     pub(crate) async fn stall_global_index(&mut self, nodes: &[&Node]) {
         self.limit_global_index(1).await;
         let has_throttled = |at: &str| {
-            let metrics = http::get(at.parse().unwrap(), "/metrics").body;
-            metrics.lines().any(|it| {
-                it.starts_with("forebay_shard_writes_throttled_total") && !it.ends_with(" 0")
-            })
+            Metrics::read(at.parse().unwrap()).unwrap().shard("writes_throttled_total") > 0.0
         };
         while !nodes.iter().flat_map(|node| node.value("http").split(',')).any(has_throttled) {
             assert!(self.written.len() < 2_000, "the index is never throttled");

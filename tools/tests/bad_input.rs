@@ -192,9 +192,7 @@ fn garbage_cut_frames_and_slow_halves_harm_nobody() {
 }
 
 fn resident_bytes(pid: u32) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
-    let pages: u64 = text.split_whitespace().nth(1).unwrap().parse().unwrap();
-    pages * forebay_storage::block::page_bytes() as u64
+    forebay_launcher::procfs::memory_bytes(pid, "VmRSS").unwrap()
 }
 
 #[test]

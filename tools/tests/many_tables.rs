@@ -131,9 +131,8 @@ fn idle_tables_are_not_polled_and_deleted_ones_leave_no_threads_or_metrics() {
     };
     // The kernel keeps io_uring's workers, and the requests for metrics keep one of the control lane.
     let threads = || {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().flatten();
-        let names = tasks.filter_map(|it| std::fs::read_to_string(it.path().join("comm")).ok());
-        names.filter(|name| !name.starts_with("iou-") && name.trim() != "control").count()
+        let threads = forebay_launcher::procfs::threads(node.pid(), "comm");
+        threads.filter(|(name, _)| !name.starts_with("iou-") && name != "control").count()
     };
     create("first");
     let (threads_before, names) =

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use forebay_core::item::Item;
 use forebay_core::message::{BatchOperation, BatchWriteRequest, DescribeTableRequest, ErrorCode};
+use forebay_launcher::procfs::memory_bytes;
 use forebay_net::client::{BatchWrite, Client, ClientConfig};
 use forebay_net::frame::SIGN_OF_LIFE;
 
@@ -29,11 +30,7 @@ const ITEMS: u64 = 200;
 
 /// The most memory that the process ever had, without the pages of its binary, whose size depends on the build.
 fn peak_bytes(node: &Node) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let [peak, binary] = ["VmHWM:", "RssFile:"].map(|name| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
-    });
+    let [peak, binary] = ["VmHWM", "RssFile"].map(|it| memory_bytes(node.pid(), it).unwrap());
     println!("{} MiB of the binary", binary / MIB);
     peak - binary
 }

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+
+use forebay_launcher::Process;
 
 use crate::support::nodes::{make_certificates, tls_section, wait_for};
 use crate::support::process::{
@@ -394,15 +396,8 @@ fn promtool_test(dir: &Path, tests: &str) {
 
 /// A Prometheus, killed with its test.
 struct Prometheus {
-    child: Child,
+    process: Process,
     at: SocketAddr,
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Prometheus {
@@ -412,9 +407,9 @@ impl Prometheus {
         command.arg(format!("--config.file={}", text(config)));
         command.arg(format!("--storage.tsdb.path={}", text(&dir.join("tsdb"))));
         command.arg(format!("--web.listen-address={at}"));
-        command.stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(fs::File::create(dir.join("prometheus.log")).unwrap());
-        Prometheus { child: command.spawn().unwrap(), at }
+        let log = dir.join("prometheus.log");
+        let process = Process::start_logged("Prometheus", &mut command, &log, false).unwrap();
+        Prometheus { process, at }
     }
 
     /// How many lines the query gives; an error as text.
@@ -443,7 +438,7 @@ fn a_prometheus_scrapes_a_node_and_answers_every_query_of_the_dashboard() {
     fs::write(&path, config).unwrap();
     fs::write(dir.path().join("forebay-alerts.yml"), generated(&["alerts"])).unwrap();
     let prometheus = Prometheus::start(dir.path(), &path);
-    let log = || fs::read_to_string(dir.path().join("prometheus.log")).unwrap();
+    let log = || prometheus.process.said();
     let deadline = Instant::now() + Duration::from_secs(60);
     // Rates take two scrapes.
     while prometheus.ask("rate(forebay_shard_received_bytes_total[1m])") != Ok(1) {

@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::io::{Write, pipe};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
+use forebay_launcher::Process;
 use forebay_net::client::{Client, ClientConfig};
 
-use crate::support::nodes::{Layout, PATIENCE, wait_for};
+use crate::support::nodes::{Layout, PATIENCE};
 use crate::support::process::{Node, command, free_addresses};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{http, scratch, text};
@@ -58,16 +59,6 @@ async fn a_cluster_that_nobody_hears_outlives_each_of_its_nodes() {
     three.stop();
 }
 
-/// Killed with its test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test]
 async fn a_node_serves_and_stops_whoever_reads_its_output() {
     let Some(dir) = scratch() else { return };
@@ -79,18 +70,13 @@ async fn a_node_serves_and_stops_whoever_reads_its_output() {
         let mut dev = command();
         dev.args(["dev", "--nodes", "1", "--memory", "64MiB", "--log", "64MiB"]);
         dev.args(["--native", &native, "--http", &status, "--data", text(&dir.path().join(name))]);
-        let mut dev = Running(dev.stdout(out).stderr(errors).spawn().unwrap());
+        let dev = Process::start(dev.stdout(out).stderr(errors)).unwrap();
         let client = connect(&native).await;
         let table = create(&client, "heard", 1).await;
         put_patiently(&table, &Item::new().with("id", "x")).await;
         assert_eq!(http::get(addresses[1], "/health").code, 200, "{name}");
-        forebay_launcher::signal(&dev.0, "TERM");
-        let mut ended = None;
-        wait_for("stopped", || {
-            ended = dev.0.try_wait().unwrap();
-            ended.is_some()
-        });
-        assert_eq!(ended.unwrap().code(), Some(0), "{name}");
+        dev.signal("TERM");
+        assert_eq!(dev.wait().unwrap().code(), Some(0), "{name}");
     }
 }
 

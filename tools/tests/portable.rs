@@ -4,14 +4,15 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use forebay_launcher::{OwnedChild, ReadyLine, signal};
+use forebay_launcher::wait_for;
 use forebay_net::ring::testing::{require_direct, require_io_uring, skip};
 use forebay_storage::directory::{DirectoryError, check_direct_io};
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 
 use crate::support::disk::SmallDisk;
+use crate::support::process::{Node, piped};
 
 const FOREBAY: &str = env!("CARGO_BIN_EXE_forebay");
 const WITHOUT_IO_URING: [&str; 2] =
@@ -43,13 +44,9 @@ impl Place<'_> {
     }
 
     fn dev(self, options: &str) -> Dev {
-        let log = NamedTempFile::new().unwrap();
         let mut command = self.command(&format!("{DEV} --http 127.0.0.1:0 {options}"));
-        command.stdout(Stdio::piped()).stderr(log.reopen().unwrap());
-        let mut child = OwnedChild(command.spawn().unwrap());
-        let ready = ReadyLine::read(child.0.stdout.as_mut().unwrap());
-        let ready = ready.unwrap_or_else(|_| panic!("{}", fs::read_to_string(&log).unwrap()));
-        Dev { child, ready, log }
+        piped(&mut command);
+        Dev(Node::spawn(command))
     }
 
     /// Checks that the table has the items of all earlier rounds, and adds this round's. `at` has the options that
@@ -72,43 +69,26 @@ impl Place<'_> {
 }
 
 /// Dropping it sends SIGKILL.
-struct Dev {
-    child: OwnedChild,
-    ready: ReadyLine,
-    log: NamedTempFile,
-}
+struct Dev(Node);
 
 impl Dev {
     fn first(&self, field: &str) -> &str {
-        self.ready.value(field).unwrap().split(',').next().unwrap()
+        self.0.value(field).split(',').next().unwrap()
     }
 
     fn at(&self, field: &str) -> String {
-        format!("--node {}", self.ready.value(field).unwrap())
+        format!("--node {}", self.0.value(field))
     }
 
     fn assert_portable(&self, reason: &str) {
-        let log = || fs::read_to_string(&self.log).unwrap();
-        wait_until(|| log().contains("portable driver"));
-        assert!(
-            log().matches("portable driver").count() == 1 && log().contains(reason),
-            "{}",
-            log()
-        );
+        wait_for("the driver in the log", || self.0.said().contains("portable driver"));
+        let log = self.0.said();
+        assert!(log.matches("portable driver").count() == 1 && log.contains(reason), "{log}");
     }
 
-    fn stop(mut self, name: &str) {
-        signal(&self.child.0, name);
-        assert!(self.child.0.wait().unwrap().success(), "{:?}", fs::read_to_string(&self.log));
-    }
-}
-
-#[track_caller]
-fn wait_until(is_done: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_done() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(10));
+    fn stop(self, name: &str) {
+        self.0.signal(name);
+        assert!(self.0.wait().unwrap().success(), "{}", self.0.said());
     }
 }
 
@@ -236,7 +216,7 @@ fn ephemeral_servers_run_side_by_side_and_leave_nothing_however_they_end() {
     terminated.stop("TERM");
     assert_eq!(directories(), 1);
     drop(killed);
-    wait_until(|| directories() == 0);
+    wait_for("the removal", || directories() == 0);
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     place.run(&format!("{DEV} --ephemeral --http {}", taken.local_addr().unwrap()), 13);

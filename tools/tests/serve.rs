@@ -125,9 +125,7 @@ async fn dev_starts_light_suggests_commands_and_is_quiet_about_tables() {
     let dev = Node::spawn(dev);
     let log = log_path(&dir.path().join("node-1"), 0);
     assert_eq!(log.metadata().unwrap().len(), 64 << 20);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", dev.pid())).unwrap();
-    let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
-    let kib: u64 = anonymous.trim_end_matches("kB").trim().parse().unwrap();
+    let kib = forebay_launcher::procfs::memory_bytes(dev.pid(), "RssAnon").unwrap() >> 10;
     assert!(kib < 200 << 10, "{kib} KiB of the 512 MiB were taken at the start");
     let client = Client::connect(dev.value("native"), ClientConfig::default()).await.unwrap();
     create(&client, "passing", 6).await;

@@ -9,6 +9,7 @@
 //! An entrant is a started store, a `run` command line, and an optional background load. Two
 //! entrants may share a store, to compare background loads.
 
+use forebay_launcher::process::none_has_died;
 use serde::Serialize;
 
 use super::background::BackgroundThreads;
@@ -18,7 +19,6 @@ use super::table::{Table, micros, whole};
 use crate::args;
 use crate::error::BenchError;
 use crate::fleet::Member;
-use crate::fleet::process::none_has_died;
 use crate::report::json::Report;
 use crate::run::{self, Loaded};
 use crate::sys;

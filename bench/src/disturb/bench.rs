@@ -1,9 +1,13 @@
 //! The cluster that `disturb` measures: its start, its tables, and the wait until it is idle.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
+
+use forebay_launcher::metrics::total;
+use forebay_launcher::process::none_has_died;
+use forebay_launcher::procfs;
 
 use super::overload::CpuSeconds;
 use super::phases::Phase;
@@ -11,9 +15,7 @@ use super::{Connect, DisturbArgs, OTHER_TABLE, TABLE};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::total;
-use crate::fleet::ports::free_port;
-use crate::fleet::process::none_has_died;
+use crate::fleet::ports::free_address;
 use crate::generator::Plan;
 use crate::protocols::{Setup, Target, TargetUrl, dynamodb};
 use crate::run::loading::{LoadJob, load_told};
@@ -55,7 +57,7 @@ impl Bench<'_> {
     pub(super) fn start(args: &DisturbArgs) -> Result<Bench<'_>, BenchError> {
         let began = Instant::now();
         say(began, "starting the nodes");
-        let api = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?));
+        let api = free_address()?;
         // The spare joins only for the rebuild, so that the other phases do not depend on that choice.
         let spares = usize::from(args.runs(Phase::Rebuild));
         let shape = Shape {
@@ -166,7 +168,7 @@ impl Bench<'_> {
     pub(super) fn cpu_seconds(&self) -> CpuSeconds {
         CpuSeconds {
             clients: sys::own_cpu_nanos() as f64 / 1e9,
-            routers: sys::named_threads_cpu_nanos(self.cluster.pids(), "router") as f64 / 1e9,
+            routers: procfs::cpu_nanos(self.cluster.pids(), "router") as f64 / 1e9,
             nodes: self.cluster.cpu_micros() as f64 / 1e6,
         }
     }
@@ -179,7 +181,7 @@ impl Bench<'_> {
 
     /// The error for a failed step, whose evidence is kept. A node's death explains more than what it caused.
     pub(super) fn failed(&self, step: &str, error: BenchError) -> BenchError {
-        let words = match none_has_died().err().unwrap_or(error) {
+        let words = match none_has_died().map_or_else(BenchError::from, |()| error) {
             BenchError::DoesNotStart { words, command, .. } => {
                 format!("{command}: {}", words.trim())
             }

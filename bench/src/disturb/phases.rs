@@ -177,7 +177,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
                 100.0 * share
             ));
             let death = async {
-                crate::sys::signal(pid, libc::SIGKILL);
+                forebay_launcher::signal_pid(pid, "KILL");
                 tokio::time::sleep(Duration::from_secs(args.duration_s)).await;
                 Ok(())
             };

@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 use forebay_core::plural::counted;
 use forebay_core::text::TextError;
+use forebay_launcher::metrics::ScrapeError;
+use forebay_launcher::process::Death;
 use forebay_net::ring::RingError;
 
 use crate::url::TargetUrl;
@@ -284,15 +286,8 @@ pub(crate) enum BenchError {
         command: String,
     },
     /// A store that this tool had started ended by itself. Look at its last words first.
-    #[error("{name} died ({status}); the end of its log:\n{words}")]
-    StoreDied {
-        /// Which.
-        name: String,
-        /// Exit code or signal.
-        status: String,
-        /// The end of its log.
-        words: String,
-    },
+    #[error(transparent)]
+    StoreDied(#[from] Death),
     /// A store's program is not here.
     #[error("{name}: no `{program}` here; {remedy}")]
     NotInstalled {
@@ -304,11 +299,8 @@ pub(crate) enum BenchError {
         remedy: &'static str,
     },
     /// No file system of one's own can be had here. Run as root, where there are loop devices.
-    #[error("creating a small file system for each node needs root and loop devices: {words}")]
-    NoSmallDisk {
-        /// What failed.
-        words: String,
-    },
+    #[error("creating a small file system for each node needs root and loop devices: {0}")]
+    NoSmallDisk(String),
     /// This machine cannot host a game day's cluster.
     #[error(
         "a game day needs root, /dev/fuse, loop devices, and the packages iproute2, util-linux and \
@@ -353,13 +345,8 @@ pub(crate) enum BenchError {
     #[error("interrupted: the verdict covers the faults until then")]
     GamedayInterrupted,
     /// A store's metrics could not be read.
-    #[error("cannot read the metrics of {address}: {source}")]
-    Metrics {
-        /// Its operator HTTP.
-        address: SocketAddr,
-        /// Why.
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    Metrics(#[from] ScrapeError),
     /// A storage engine failed in this process, or gave a wrong answer. Look at the disk first.
     #[error("{engine}: {source}")]
     Engine {

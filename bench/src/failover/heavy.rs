@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use forebay_launcher::ledger::Verdict;
+use forebay_launcher::metrics::total;
 use indicatif::ProgressBar;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -30,7 +31,6 @@ use crate::args::{self, LoadArgs, TrustArgs, VerifyArgs};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::total;
 use crate::generator::ledger;
 use crate::run::loading::LoadProgress;
 use crate::run::{self, Loaded};

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::total;
 use forebay_net::client::Table;
 use tokio::runtime::Runtime;
 
@@ -10,7 +11,6 @@ use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gray};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::total;
 use crate::runner::gap::{self, Gaps};
 use crate::runner::load::Load;
 use crate::runner::observe;
@@ -84,7 +84,7 @@ impl Bench<'_> {
         let load = self.load.begin(&self.table, self.args.rate());
         tokio::time::sleep(BEFORE).await;
         let fault_at = Instant::now();
-        let mut ill = None;
+        let mut fault = None;
         match how {
             How::Nothing => {}
             How::Kill => self.cluster.kill(leader),
@@ -99,7 +99,8 @@ impl Bench<'_> {
             }
             How::Full | How::Freeze => {
                 let disk = self.cluster.disk(leader).expect("trials of disks have them");
-                ill = Some(if how == How::Full { disk.fill()? } else { disk.freeze()? });
+                let begun = if how == How::Full { disk.fill() } else { disk.try_freeze() };
+                fault = Some(begun.map_err(BenchError::NoSmallDisk)?);
                 tokio::time::sleep(Duration::from_secs(self.args.hold)).await;
             }
             How::Restart => {
@@ -120,7 +121,7 @@ impl Bench<'_> {
             }
             How::Stop => self.cluster.resume(leader),
             How::Gray => self.cluster.relay().expect("gray trials have one").heal(),
-            How::Full | How::Freeze => drop(ill.take()),
+            How::Full | How::Freeze => drop(fault.take()),
             How::Nothing | How::HandOver | How::Restart => {}
         }
         let stayed = match how.ails_disk() {

@@ -15,6 +15,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use forebay_launcher::procfs;
+
 use super::{Bench, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros, whole};
@@ -26,7 +28,7 @@ use crate::report::plots::{count_axis, seconds_axis};
 use crate::report::svg::{Chart, Mark};
 use crate::runner;
 use crate::runner::tables::create_first;
-use crate::sys::{self, Hardware};
+use crate::sys::Hardware;
 
 const TABLE: &str = "constant-work";
 const CHART: &str = "constant-work.svg";
@@ -70,7 +72,7 @@ fn count(front: &Front) -> Result<Counted, BenchError> {
     Ok(Counted {
         questions: std::array::from_fn(|server| memds[server].of("memds_lookups_total")),
         frames: memds.iter().map(|one| one.of("memds_lookup_frames_total")).sum(),
-        cpu_nanos: sys::threads_cpu_nanos(front.memds_pids()) as f64,
+        cpu_nanos: procfs::cpu_nanos(front.memds_pids(), "") as f64,
         keys: sum("router_routes_known_total") + awaited,
         awaited,
     })
@@ -300,7 +302,7 @@ fn line(
 fn sample(front: &Front, is_over: &AtomicBool) -> Result<Vec<(Instant, f64)>, BenchError> {
     let (mut samples, mut next) = (Vec::new(), Instant::now());
     while !is_over.load(Relaxed) {
-        let questions = |one: &crate::fleet::metrics::Metrics| one.of("memds_lookups_total");
+        let questions = |one: &forebay_launcher::metrics::Metrics| one.of("memds_lookups_total");
         let all: f64 = front.memds_metrics()?.iter().map(questions).sum();
         samples.push((Instant::now(), all));
         next += SAMPLE;

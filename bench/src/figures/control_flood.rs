@@ -58,7 +58,7 @@ pub(super) fn control_flood(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let http = member.http.expect("a started forebay has an operator HTTP");
     let fill = bench.args.bench.fill(&member)?;
     let page = forebay_launcher::http::get(http, PAGE)
-        .map_err(|source| BenchError::Metrics { address: http, source })?;
+        .map_err(|source| BenchError::connection(http, source))?;
     let other = Member::page_server(&page, &Place { core, ..place })?;
     let flood = Flood {
         address: http,

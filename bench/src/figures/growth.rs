@@ -13,13 +13,14 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::total;
+
 use super::{Bench, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
-use crate::fleet::metrics::total;
 use crate::generator::KEY_BYTES;
 use crate::report::json::{Report, write_text};
 use crate::report::plots::{count_axis, seconds_axis};

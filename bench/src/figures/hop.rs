@@ -15,6 +15,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use forebay_core::routing::Refusal;
+use forebay_launcher::procfs;
 use forebay_launcher::relay;
 use forebay_net::ring::pin_to_core;
 use hdrhistogram::Histogram;
@@ -33,7 +34,6 @@ use crate::protocols::session::{Dial, Session};
 use crate::protocols::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl, dial};
 use crate::runner;
 use crate::runner::tables::create_first;
-use crate::sys;
 use crate::workload::KeySpelling;
 
 const TABLE: &str = "hop";
@@ -288,8 +288,8 @@ fn cpu(bench: &mut Bench<'_>, cluster: &Cluster, front: &Front) -> Result<(), Be
         for _ in 0..args.rounds {
             for (way, url) in [cluster.url()?, front.url()].iter().enumerate() {
                 let cpu = || match way {
-                    0 => sys::threads_cpu_nanos(cluster.pids()),
-                    _ => sys::threads_cpu_nanos(front.router_pids()),
+                    0 => procfs::cpu_nanos(cluster.pids(), ""),
+                    _ => procfs::cpu_nanos(front.router_pids(), ""),
                 };
                 let (before, words) = (cpu(), format!("run --target {url} {load} --depth {depth}"));
                 let report = contest::run(&words)?;

@@ -1,6 +1,7 @@
 //! `figures --only memory`: with ten times more data than memory, checks that memory stays bounded
 //! and that reads keep up with the device.
 
+use forebay_launcher::procfs;
 use forebay_net::node::config::CONSTANT_BYTES_PER_SHARD;
 
 use crate::compare::contest;
@@ -9,7 +10,6 @@ use crate::compare::table::{Table, bytes, micros, whole};
 use crate::error::BenchError;
 use crate::figures::device::{self, Pattern};
 use crate::fleet::{Member, Store};
-use crate::sys;
 
 use super::{Bench, published, settled};
 
@@ -98,7 +98,7 @@ pub(super) fn memory(bench: &mut Bench<'_>) -> Result<(), BenchError> {
             p99s.push(report.overall.p99_us);
         }
     }
-    let peak = member.pids().filter_map(sys::resident_peak_bytes).sum::<u64>();
+    let peak = member.pids().filter_map(|pid| procfs::memory_bytes(pid, "VmHWM")).sum::<u64>();
     let stated = memory_bytes + CONSTANT_BYTES_PER_SHARD;
     bench.say_commands([
         &member.command,

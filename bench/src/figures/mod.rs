@@ -65,13 +65,14 @@ use std::time::{Duration, Instant};
 
 pub(crate) use page_server::{PageArgs, serve_page};
 
+use forebay_launcher::metrics::Metrics;
+
 use crate::amount::{count, count32, gigabytes, mib};
 use crate::compare::BenchArgs;
 use crate::compare::contest::{self, Contest, Entrant};
 use crate::compare::noise::Probe;
 use crate::error::BenchError;
 use crate::fleet::Member;
-use crate::fleet::metrics::Metrics;
 use crate::fleet::process::end_all_on_interrupt;
 use crate::runner;
 

@@ -9,12 +9,13 @@
 //!
 //! All are measured after a checkpoint has merged everything into the tree.
 
+use forebay_launcher::metrics::Metrics;
+
 use crate::compare::contest;
 use crate::compare::statistics::quotient;
 use crate::compare::table::{Table, micros, whole};
 use crate::engines::disk_bytes;
 use crate::error::BenchError;
-use crate::fleet::metrics::Metrics;
 use crate::fleet::{Member, Store};
 use crate::report::json::Report;
 

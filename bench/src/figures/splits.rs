@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use forebay_core::key::partition_hash;
+use forebay_launcher::metrics::Metrics;
 
 use super::Bench;
 use super::fixed_rate::{Answers, FixedRatePuts, in_key_order, key_of};
@@ -28,7 +29,6 @@ use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, bytes, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::Metrics;
 use crate::generator::{KEY_BYTES, Plan};
 use crate::run::loading::{self, LoadJob};
 use crate::runner;

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use std::{fs, io, process};
 
 use crate::error::BenchError;
-use crate::sys;
 
 const ADVICE: &str = "With cgroup v2, start the command with `systemd-run --user --scope -p Delegate=yes` (as root, \
     without `--user`). With cgroup v1, run it as root";
@@ -63,7 +62,7 @@ pub(super) fn remove_all() {
     for group in servers {
         while fs::remove_dir(&group).is_err() && began.elapsed() < EXIT_WAIT_MAX {
             for pid in read(&group, "cgroup.procs").lines().flat_map(str::parse) {
-                sys::signal(pid, libc::SIGKILL);
+                forebay_launcher::signal_pid(pid, "KILL");
             }
             std::thread::sleep(Duration::from_millis(20));
         }

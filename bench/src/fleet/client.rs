@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::Place;
 use super::process::OwnedDir;
-use super::spawn::{Output, Spawned, does_not_start, spawn};
+use super::spawn::{Output, spawn};
 use crate::error::BenchError;
 use crate::sys;
 
@@ -33,13 +33,15 @@ pub(crate) fn run(program: &str, words: &[String], place: &Place) -> Result<Ende
     let words: Vec<String> =
         [program.to_owned()].into_iter().chain(words.iter().cloned()).collect();
     let began = Instant::now();
-    let Spawned { process, command } = spawn(program, &words, place, dir.path(), Output::Log)?;
-    let cpu_micros = sys::wait_for_cpu_micros(process.pid())
+    let client = spawn(program, &words, place, dir.path(), Output::Log)?;
+    let cpu_micros = sys::wait_for_cpu_micros(client.process.pid())
         .map_err(|source| BenchError::Io { what: "waiting for a client", source })?;
     let seconds = began.elapsed().as_secs_f64();
-    match process.ended().as_deref() {
-        Some("exit code 0") => Ok(Ended { command, cpu_micros, seconds }),
-        _ => Err(does_not_start(program, &command, &process)),
+    match client.process.exit_status() {
+        Some(status) if status.success() => {
+            Ok(Ended { command: client.command, cpu_micros, seconds })
+        }
+        _ => Err(client.failure()),
     }
 }
 

@@ -5,20 +5,20 @@
 //!   DIR/n2 …, DIR/n3 …                   each may be killed, started again, stopped, continued
 //! ```
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use forebay_launcher::cluster::{self, Plan};
+use forebay_launcher::disk::{FileSystem, SmallDisk};
+use forebay_launcher::metrics::Metrics;
 use forebay_launcher::relay::Relay;
+use forebay_launcher::{Process, procfs};
 
-use super::disk::SmallDisk;
-use super::forebay::{Starting, begin, certificates_part, forebay, has_small_wal};
-use super::metrics::Metrics;
-use super::ports::{attempts, free_port};
-use super::process::{OwnedDir, OwnedProcess};
-use super::spawn::shown;
+use super::forebay::{certificates_part, forebay, has_small_wal};
+use super::ports::attempts;
+use super::process::OwnedDir;
+use super::spawn::{Output, Spawned, shown, spawn};
 use super::{Member, Place, url};
 use crate::error::BenchError;
 use crate::protocols::TargetUrl;
@@ -27,10 +27,6 @@ use crate::protocols::TargetUrl;
 const NODES: usize = 3;
 /// For each node, in MiB: what one that stands alone gets is divided.
 const MEMORY_MIB: u64 = 512 / NODES as u64;
-/// A node that is told to end waits for the others for a minute, and then takes a moment itself.
-const END_MAX: Duration = Duration::from_secs(90);
-/// Between two looks at whether it has.
-const END_LOOK: Duration = Duration::from_millis(2);
 
 /// What a cluster is made of.
 #[derive(Clone, Debug)]
@@ -86,7 +82,7 @@ pub(super) struct Node {
     pub(super) own: PathBuf,
     pub(super) words: Vec<String>,
     // In this order: the process ends before its disk goes.
-    pub(super) process: Option<OwnedProcess>,
+    pub(super) process: Option<Process>,
     disk: Option<SmallDisk>,
 }
 
@@ -118,39 +114,24 @@ impl Node {
     }
 
     /// Starts it.
-    pub(super) fn begin(&self, name: &str, place: &Place) -> Result<Starting, BenchError> {
-        begin(name, &self.words, place, &self.own)
+    pub(super) fn begin(&self, name: &str, place: &Place) -> Result<Spawned, BenchError> {
+        spawn(name, &self.words, place, &self.own, Output::Pipe)
     }
 
     /// Stops it with SIGTERM, and waits until it has exited.
     pub(super) fn end(&mut self, name: &str) -> Result<(), BenchError> {
         let Some(process) = &self.process else { return Ok(()) };
-        process.terminate();
-        let begun = Instant::now();
-        let status = loop {
-            match process.ended() {
-                Some(status) => break status,
-                None if begun.elapsed() > END_MAX => {
-                    let words = format!("{name}: {}", process.log_tail());
-                    return Err(BenchError::NotInTime {
-                        what: "waiting for a node to exit",
-                        words,
-                    });
-                }
-                None => std::thread::sleep(END_LOOK),
-            }
-        };
-        if status != "exit code 0" {
-            let (name, words) = (name.to_owned(), process.log_tail());
-            return Err(BenchError::StoreDied { name, status, words });
+        if !process.terminate(name)? {
+            let words = format!("{name}: {}", process.log_tail());
+            return Err(BenchError::NotInTime { what: "waiting for a node to exit", words });
         }
         self.process = None;
         Ok(())
     }
 
     /// Waits until it serves after [`Node::begin`]. Its command line.
-    pub(super) fn serves(&mut self, starting: Starting) -> Result<String, BenchError> {
-        let (spawned, _) = starting.wait()?;
+    pub(super) fn serves(&mut self, mut spawned: Spawned) -> Result<String, BenchError> {
+        spawned.wait_until_ready()?;
         self.process = Some(spawned.process);
         Ok(spawned.command)
     }
@@ -162,12 +143,6 @@ pub(super) fn plan(dir: &Path, shape: cluster::Shape, zones: usize) -> Result<Pl
         .map_err(|source| BenchError::Io { what: "looking for free ports", source })?;
     plan.zones.iter_mut().for_each(|zone| *zone = *zone % zones as u16 + 1);
     Ok(plan)
-}
-
-/// Two addresses that nobody uses.
-pub(super) fn free_addresses() -> Result<[SocketAddr; 2], BenchError> {
-    let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    Ok([free_port()?, free_port()?].map(loopback))
 }
 
 /// The processes and directories of a running cluster.
@@ -244,7 +219,8 @@ impl Cluster {
         let own = self.dir.path().join(&name);
         std::fs::create_dir(&own)
             .map_err(|source| BenchError::File { path: own.clone(), source })?;
-        let disk = shape.disk_bytes.map(|bytes| SmallDisk::make(&own, bytes)).transpose()?;
+        let create = |bytes| SmallDisk::create(FileSystem::Ext4, &own.join("disk.image"), bytes);
+        let disk = shape.disk_bytes.map(create).transpose().map_err(BenchError::NoSmallDisk)?;
         let data = disk.as_ref().map_or(&*own, SmallDisk::path).join("data");
         let api =
             shape.api.filter(|_| at == 0).map(|api| format!("[dynamodb]\nlisten = \"{api}\"\n"));
@@ -279,12 +255,12 @@ impl Cluster {
 
     /// Stops a node with SIGSTOP.
     pub(crate) fn pause(&self, node: usize) {
-        self.nodes[node].process.iter().for_each(OwnedProcess::pause);
+        self.nodes[node].process.iter().for_each(|it| it.signal("STOP"));
     }
 
     /// Lets a stopped node go on.
     pub(crate) fn resume(&self, node: usize) {
-        self.nodes[node].process.iter().for_each(OwnedProcess::resume);
+        self.nodes[node].process.iter().for_each(|it| it.signal("CONT"));
     }
 
     /// Where the nodes serve clients, in order.
@@ -299,7 +275,7 @@ impl Cluster {
 
     /// The metrics of every node, in order.
     pub(crate) fn metrics(&self) -> Result<Vec<Metrics>, BenchError> {
-        self.https().into_iter().map(Metrics::read).collect()
+        Ok(Metrics::read_all(self.https())?)
     }
 
     /// The metrics of the nodes that respond.
@@ -309,7 +285,7 @@ impl Cluster {
 
     /// Of its processes.
     pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
-        self.nodes.iter().filter_map(|node| node.process.as_ref()).map(OwnedProcess::pid)
+        self.nodes.iter().filter_map(|node| node.process.as_ref()).map(Process::pid)
     }
 
     /// Each node's own directory, in order. The archive is in none of them.
@@ -329,7 +305,7 @@ impl Cluster {
 
     /// The largest memory that its processes ever had in use, together.
     pub(crate) fn resident_peak_bytes(&self) -> u64 {
-        self.pids().filter_map(crate::sys::resident_peak_bytes).sum()
+        self.pids().filter_map(|pid| procfs::memory_bytes(pid, "VmHWM")).sum()
     }
 
     /// Leaves the nodes' data and messages where they are, for whoever looks for a fault in them; where that is.

@@ -2,20 +2,23 @@
 //! and page servers.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, channel};
 
-use forebay_launcher::ReadyLine;
-
-use super::ports::{attempts, free_port};
+use super::ports::{attempts, free_address};
 use super::process::OwnedDir;
-use super::spawn::{Output, Spawned, does_not_start, spawn};
-use super::{Member, Place, READY_TIMEOUT, url};
+use super::spawn::{Output, spawn};
+use super::{Member, Place, url};
 use crate::error::BenchError;
 
 /// Where a program of this project is.
 pub(crate) fn sibling_binary(program: &str) -> PathBuf {
     let own = std::env::current_exe().unwrap_or_default();
     own.with_file_name(program)
+}
+
+/// The path of this binary.
+pub(super) fn own_binary() -> Result<String, BenchError> {
+    let path = std::env::current_exe().map(|path| path.display().to_string());
+    path.map_err(|source| BenchError::Io { what: "finding this binary", source })
 }
 
 /// The `forebay` of `place`: the one beside this program, or another.
@@ -37,14 +40,6 @@ pub(super) fn has_small_wal() -> bool {
     std::env::var_os("FOREBAY_BENCH_SMALL_WAL").is_some_and(|value| value == "1")
 }
 
-pub(super) fn start_forebay(name: &str, place: &Place) -> Result<Member, BenchError> {
-    start_dev(name, place, false)
-}
-
-pub(super) fn start_forebay_tls(name: &str, place: &Place) -> Result<Member, BenchError> {
-    start_dev(name, place, true)
-}
-
 /// What stands behind the addresses in a URL of forebay+tls. A command line with it is read word by word.
 pub(super) fn certificates_part(directory: &Path) -> Result<String, BenchError> {
     let directory = directory.display().to_string();
@@ -54,7 +49,7 @@ pub(super) fn certificates_part(directory: &Path) -> Result<String, BenchError> 
     }
 }
 
-fn start_dev(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError> {
+pub(super) fn start_dev(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError> {
     let program = forebay(name, place)?;
     let dir = OwnedDir::create(&place.data_dir, name)?;
     let data = place.kept_data.clone().unwrap_or_else(|| dir.path().join("data"));
@@ -88,7 +83,7 @@ pub(super) fn start_api(name: &str, place: &Place) -> Result<Member, BenchError>
     attempts(|| {
         let (program, dir) = (forebay(name, place)?, OwnedDir::create(&place.data_dir, name)?);
         let (data, api) =
-            (dir.path().join("data").display().to_string(), format!("127.0.0.1:{}", free_port()?));
+            (dir.path().join("data").display().to_string(), free_address()?.to_string());
         let words = [&*program, "dev", "--data", &data, "--dynamodb", &api];
         let words = words.into_iter().chain(["--native", "127.0.0.1:0", "--http", "off"]);
         let words = Vec::from_iter(words.map(str::to_owned).chain(place.forebay.clone()));
@@ -99,9 +94,7 @@ pub(super) fn start_api(name: &str, place: &Place) -> Result<Member, BenchError>
 
 pub(super) fn start_floor(name: &str, place: &Place, mode: &str) -> Result<Member, BenchError> {
     let dir = OwnedDir::create(&place.data_dir, name)?;
-    let program = std::env::current_exe()
-        .map_err(|source| BenchError::Io { what: "finding this binary", source })?;
-    let mut words = vec![program.display().to_string(), "floor".to_owned()];
+    let mut words = vec![own_binary()?, "floor".to_owned()];
     words.extend(["--mode", mode, "--listen", "127.0.0.1:0"].map(str::to_owned));
     if mode == "log" {
         words.push("--file".to_owned());
@@ -117,51 +110,9 @@ pub(super) fn start_page_server(page: &[u8], place: &Place) -> Result<Member, Be
     let path = dir.path().join("page");
     std::fs::write(&path, page)
         .map_err(|source| BenchError::File { path: path.clone(), source })?;
-    let program = std::env::current_exe()
-        .map_err(|source| BenchError::Io { what: "finding this binary", source })?;
-    let words = [
-        program.display().to_string(),
-        "serve-page".to_owned(),
-        "--page".to_owned(),
-        path.display().to_string(),
-    ];
+    let words = [own_binary()?, "serve-page".into(), "--page".into(), path.display().to_string()];
     // It is no store: the scheme is that of something that stores nothing.
     start_announced(name, &words, place, dir, ("floor", ""))
-}
-
-/// A program of this project that has yet to say its line `ready …`.
-#[derive(Debug)]
-pub(super) struct Starting {
-    name: String,
-    spawned: Spawned,
-    ready: Receiver<Result<ReadyLine, String>>,
-}
-
-/// Starts a program of this project.
-pub(super) fn begin(
-    name: &str,
-    words: &[String],
-    place: &Place,
-    dir: &Path,
-) -> Result<Starting, BenchError> {
-    let mut spawned = spawn(name, words, place, dir, Output::Pipe)?;
-    let stdout = spawned.process.child().stdout.take().expect("stdout is a pipe");
-    let (sender, ready) = channel();
-    std::thread::spawn(move || {
-        let _ = sender.send(ReadyLine::read(stdout));
-    });
-    Ok(Starting { name: name.to_owned(), spawned, ready })
-}
-
-impl Starting {
-    /// Waits for the line.
-    pub(super) fn wait(self) -> Result<(Spawned, ReadyLine), BenchError> {
-        let Starting { name, spawned, ready } = self;
-        match ready.recv_timeout(READY_TIMEOUT) {
-            Ok(Ok(line)) => Ok((spawned, line)),
-            _ => Err(does_not_start(&name, &spawned.command, &spawned.process)),
-        }
-    }
 }
 
 /// Starts a program of this project, which says `ready native=ADDR [http=ADDR] …` when it serves.
@@ -172,16 +123,9 @@ fn start_announced(
     dir: OwnedDir,
     (scheme, part): (&str, &str),
 ) -> Result<Member, BenchError> {
-    let (Spawned { process, command }, line) = begin(name, words, place, dir.path())?.wait()?;
-    let Some(native) = line.value("native") else {
-        return Err(does_not_start(name, &command, &process));
-    };
-    Ok(Member {
-        name: name.to_owned(),
-        url: url(&format!("{scheme}://{native}{part}")),
-        http: line.value("http").and_then(|address| address.parse().ok()),
-        command,
-        processes: vec![process],
-        dir: Some(dir),
-    })
+    let mut server = spawn(name, words, place, dir.path(), Output::Pipe)?;
+    let line = server.wait_until_ready()?;
+    let native = line.value("native").ok_or_else(|| server.failure())?;
+    let http = line.value("http").and_then(|address| address.parse().ok());
+    Ok(Member { http, ..Member::of(url(&format!("{scheme}://{native}{part}")), vec![server], dir) })
 }

@@ -8,11 +8,14 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, Node, free_addresses};
-use super::forebay::forebay;
-use super::metrics::Metrics;
-use super::ports::attempts;
-use super::process::{OwnedDir, OwnedProcess};
+use forebay_launcher::Process;
+use forebay_launcher::cluster::role_config;
+use forebay_launcher::metrics::Metrics;
+
+use super::cluster::{Cluster, Node};
+use super::forebay::{forebay, own_binary};
+use super::ports::{attempts, free_address};
+use super::process::OwnedDir;
 use super::{Place, url};
 use crate::error::BenchError;
 use crate::protocols::TargetUrl;
@@ -37,7 +40,7 @@ impl RouterKind {
     pub(crate) const PLAIN: RouterKind =
         RouterKind { forget_millis: None, asks_on_miss_only: false, poll_micros: None };
 
-    /// Of its configuration, beside addresses.
+    /// Its settings other than addresses, with the role first.
     fn lines(self) -> Vec<String> {
         let forget =
             self.forget_millis.map(|millis| format!("forget_routes_milliseconds = {millis}"));
@@ -68,16 +71,12 @@ pub(crate) struct Front {
     dir: OwnedDir,
 }
 
-fn listed(nodes: &[SocketAddr]) -> String {
-    nodes.iter().map(|at| format!("\"{at}\"")).collect::<Vec<_>>().join(", ")
-}
-
 fn pids(nodes: &[Node]) -> impl Iterator<Item = u32> {
-    nodes.iter().filter_map(|node| node.process.as_ref()).map(OwnedProcess::pid)
+    nodes.iter().filter_map(|node| node.process.as_ref()).map(Process::pid)
 }
 
 fn metrics(nodes: &[Node]) -> Result<Vec<Metrics>, BenchError> {
-    nodes.iter().map(|node| Metrics::read(node.http)).collect()
+    Ok(Metrics::read_all(nodes.iter().map(|node| node.http))?)
 }
 
 impl Front {
@@ -95,11 +94,8 @@ impl Front {
                 dir,
             };
             for number in 1..=MEMDS {
-                let [native, http] = free_addresses()?;
-                let text = format!(
-                    "role = \"memds\"\nnodes = [{}]\nnative = \"{native}\"\nhttp = \"{http}\"\n",
-                    listed(&cluster.natives())
-                );
+                let [native, http] = [free_address()?, free_address()?];
+                let text = role_config("memds", &cluster.natives(), [native, http]);
                 let own = front.dir.path().join(format!("m{number}"));
                 front.memds.push(Node::configured(&front.program, own, [native, http], &text)?);
             }
@@ -129,15 +125,13 @@ impl Front {
     }
 
     fn router(&self, kind: RouterKind) -> Result<Node, BenchError> {
-        let [native, http] = free_addresses()?;
+        let [native, http] = [free_address()?, free_address()?];
         let memds: Vec<SocketAddr> = self.memds.iter().map(|node| node.native).collect();
         let own = self.dir.path().join(format!("r{}", self.started));
         if kind.asks_on_miss_only {
             std::fs::create_dir(&own)
                 .map_err(|source| BenchError::File { path: own.clone(), source })?;
-            let program = std::env::current_exe()
-                .map_err(|source| BenchError::Io { what: "finding this binary", source })?;
-            let mut words = vec![program.display().to_string(), "control-router".to_owned()];
+            let mut words = vec![own_binary()?, "control-router".to_owned()];
             words.extend(memds.iter().flat_map(|at| ["--memds".to_owned(), at.to_string()]));
             words.extend(["--native".to_owned(), native.to_string()]);
             words.extend(["--http".to_owned(), http.to_string()]);
@@ -145,11 +139,7 @@ impl Front {
             words.extend(forget);
             return Ok(Node::of(own, [native, http], words));
         }
-        let text = format!(
-            "{}\nmemds = [{}]\nnative = \"{native}\"\nhttp = \"{http}\"\n",
-            kind.lines().join("\n"),
-            listed(&memds)
-        );
+        let text = role_config("router", &memds, [native, http]) + &kind.lines()[1..].join("\n");
         Node::configured(&self.program, own, [native, http], &text)
     }
 

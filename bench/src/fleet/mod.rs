@@ -12,34 +12,31 @@
 pub(crate) mod cgroup;
 pub(crate) mod client;
 pub(crate) mod cluster;
-pub(crate) mod disk;
 mod forebay;
 pub(crate) mod front;
-pub(crate) mod metrics;
 pub(crate) mod ports;
 pub(crate) mod postgres;
 pub(crate) mod process;
 pub(crate) mod site;
 mod spawn;
-mod third_party;
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::Duration;
 
+use forebay_launcher::Process;
+use forebay_launcher::metrics::Metrics;
+use forebay_launcher::peers::Peer;
 use forebay_net::ring::cores_allowed;
 
 use crate::error::BenchError;
 use crate::protocols::TargetUrl;
 use crate::sys;
 pub(crate) use forebay::sibling_binary;
-use metrics::Metrics;
-use process::{OwnedDir, OwnedProcess};
-
-/// How long a store may take to serve; prewriting a large log on a slow disk takes its time.
-const READY_TIMEOUT: Duration = Duration::from_secs(300);
+use ports::{attempts, free_address};
+use process::OwnedDir;
+use spawn::{Output, Spawned, spawn};
 
 /// What can stand in `--targets`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,53 +90,42 @@ pub(crate) fn program(text: &str) -> Result<PathBuf, String> {
     }
 }
 
+/// The stores that have a name in `--targets`.
+const NAMED: [(&str, Store); 13] = [
+    ("redis", Store::Redis),
+    ("valkey", Store::Valkey),
+    ("etcd3", Store::Etcd3),
+    ("memcached", Store::Memcached),
+    ("dynoxide", Store::Dynoxide),
+    ("forebay", Store::Forebay),
+    ("forebay-api", Store::ForebayApi),
+    ("forebay-tls", Store::ForebayTls),
+    ("forebay3", Store::Forebay3),
+    ("forebay3-tls", Store::Forebay3Tls),
+    ("floor", Store::Floor),
+    ("floor-echo", Store::FloorEcho),
+    ("floor-log", Store::FloorLog),
+];
+
 impl FromStr for Store {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Store, String> {
-        Ok(match text {
-            "redis" => Store::Redis,
-            "valkey" => Store::Valkey,
-            "dynoxide" => Store::Dynoxide,
-            "forebay-api" => Store::ForebayApi,
-            "etcd3" => Store::Etcd3,
-            "memcached" => Store::Memcached,
-            "forebay" => Store::Forebay,
-            "forebay-tls" => Store::ForebayTls,
-            "forebay3" => Store::Forebay3,
-            "forebay3-tls" => Store::Forebay3Tls,
-            "floor" => Store::Floor,
-            "floor-echo" => Store::FloorEcho,
-            "floor-log" => Store::FloorLog,
-            url if url.contains("://") => Store::Running(url.parse()?),
-            _ => {
-                return Err("expected redis, valkey, etcd3, memcached, dynoxide, forebay, \
-                     forebay-api, forebay-tls, forebay3, \
-                     forebay3-tls, floor, floor-echo, floor-log, or the URL of a running store"
-                    .to_owned());
-            }
-        })
+        if text.contains("://") {
+            return text.parse().map(Store::Running);
+        }
+        let found = NAMED.into_iter().find_map(|(name, store)| (name == text).then_some(store));
+        let names = NAMED.map(|(name, _)| name).join(", ");
+        found.ok_or(format!("expected {names}, or the URL of a running store"))
     }
 }
 
 impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Store::Redis => f.write_str("redis"),
-            Store::Valkey => f.write_str("valkey"),
-            Store::Dynoxide => f.write_str("dynoxide"),
-            Store::ForebayApi => f.write_str("forebay-api"),
-            Store::Etcd3 => f.write_str("etcd3"),
-            Store::Memcached => f.write_str("memcached"),
-            Store::Forebay => f.write_str("forebay"),
-            Store::ForebayTls => f.write_str("forebay-tls"),
-            Store::Forebay3 => f.write_str("forebay3"),
-            Store::Forebay3Tls => f.write_str("forebay3-tls"),
-            Store::Floor => f.write_str("floor"),
-            Store::FloorEcho => f.write_str("floor-echo"),
-            Store::FloorLog => f.write_str("floor-log"),
             Store::Running(url) => url.fmt(f),
             Store::Other(store, _) => write!(f, "{store}-other"),
+            _ => f.write_str(NAMED.iter().find(|(_, it)| it == self).expect("it has a name").0),
         }
     }
 }
@@ -212,7 +198,7 @@ pub(crate) struct Member {
     /// How it was started, as one would type it.
     pub(crate) command: String,
     // In this order: the processes end before their directory goes.
-    processes: Vec<OwnedProcess>,
+    processes: Vec<Process>,
     dir: Option<OwnedDir>,
 }
 
@@ -226,14 +212,14 @@ impl Member {
             println!("WARNING: {name}: {warning}");
         }
         match store {
-            Store::Redis => third_party::start_redis(name, place, "redis-server"),
-            Store::Valkey => third_party::start_redis(name, place, "valkey-server"),
-            Store::Dynoxide => third_party::start_dynoxide(name, place),
+            Store::Redis => start_peer(name, place, Peer::Redis, 1),
+            Store::Valkey => start_peer(name, place, Peer::Valkey, 1),
+            Store::Dynoxide => start_peer(name, place, Peer::Dynoxide, 1),
             Store::ForebayApi => forebay::start_api(name, place),
-            Store::Etcd3 => third_party::start_etcd3(name, place),
-            Store::Memcached => third_party::start_memcached(name, place),
-            Store::Forebay => forebay::start_forebay(name, place),
-            Store::ForebayTls => forebay::start_forebay_tls(name, place),
+            Store::Etcd3 => start_peer(name, place, Peer::Etcd, 3),
+            Store::Memcached => start_peer(name, place, Peer::Memcached, 1),
+            Store::Forebay => forebay::start_dev(name, place, false),
+            Store::ForebayTls => forebay::start_dev(name, place, true),
             Store::Forebay3 => cluster::start_forebay3(name, place, false),
             Store::Forebay3Tls => cluster::start_forebay3(name, place, true),
             Store::FloorEcho => forebay::start_floor(name, place, "echo"),
@@ -250,6 +236,17 @@ impl Member {
         }
     }
 
+    fn of(url: TargetUrl, servers: Vec<Spawned>, dir: OwnedDir) -> Member {
+        Member {
+            name: servers[0].name.clone(),
+            url,
+            http: None,
+            command: Vec::from_iter(servers.iter().map(|it| &*it.command)).join("\n    "),
+            processes: servers.into_iter().map(|it| it.process).collect(),
+            dir: Some(dir),
+        }
+    }
+
     /// An HTTP server with nothing behind it, which serves `page`.
     pub(crate) fn page_server(page: &[u8], place: &Place) -> Result<Member, BenchError> {
         forebay::start_page_server(page, place)
@@ -263,7 +260,7 @@ impl Member {
 
     /// Its processes, if this tool started them.
     pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
-        self.processes.iter().map(OwnedProcess::pid)
+        self.processes.iter().map(Process::pid)
     }
 
     /// CPU time of all its processes, in microseconds; None if this tool did not start it.
@@ -281,18 +278,42 @@ impl Member {
 
     /// Stands still.
     pub(crate) fn pause(&self) {
-        self.processes.iter().for_each(OwnedProcess::pause);
+        self.processes.iter().for_each(|it| it.signal("STOP"));
     }
 
     /// Goes on.
     pub(crate) fn resume(&self) {
-        self.processes.iter().for_each(OwnedProcess::resume);
+        self.processes.iter().for_each(|it| it.signal("CONT"));
     }
 
     /// Its counters. Only a forebay that this tool started has them.
     pub(crate) fn metrics(&self) -> Result<Metrics, BenchError> {
-        Metrics::read(self.http.expect("a started forebay has an operator HTTP"))
+        Ok(Metrics::read(self.http.expect("a started forebay has an operator HTTP"))?)
     }
+}
+
+/// Starts so many servers of another project's store, and waits until all serve.
+fn start_peer(name: &str, place: &Place, peer: Peer, count: usize) -> Result<Member, BenchError> {
+    attempts(|| {
+        let dir = OwnedDir::create(&place.data_dir, name)?;
+        let addresses = (0..count).map(|_| Ok([free_address()?, free_address()?]));
+        let addresses = addresses.collect::<Result<Vec<_>, BenchError>>()?;
+        let mut servers = Vec::new();
+        for at in 0..count {
+            let own = dir.path().join(format!("n{}", at + 1));
+            std::fs::create_dir(&own)
+                .map_err(|source| BenchError::File { path: own.clone(), source })?;
+            let words = peer.command_line(&addresses, at, &own);
+            servers.push(spawn(name, &words, place, &own, Output::Log)?);
+        }
+        for (server, [clients, _]) in servers.iter().zip(&addresses) {
+            if !server.process.wait_until_serving(|| peer.serves(*clients)) {
+                return Err(server.failure());
+            }
+        }
+        let clients = Vec::from_iter(addresses.iter().map(|[clients, _]| clients.to_string()));
+        Ok(Member::of(url(&format!("{}://{}", peer.scheme(), clients.join(","))), servers, dir))
+    })
 }
 
 fn url(text: &str) -> TargetUrl {

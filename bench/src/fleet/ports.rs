@@ -3,15 +3,16 @@
 //! Another program may bind a port between the search and the store's start, so callers retry with
 //! new ports ([`attempts`]).
 
+use std::net::SocketAddr;
+
 use crate::error::BenchError;
 
 /// How many times a store is started before a port conflict is reported.
 const ATTEMPTS_MAX: u32 = 10;
 
-/// A loopback port that is free now, and that no earlier call has returned.
-pub(crate) fn free_port() -> Result<u16, BenchError> {
+/// A loopback address that is free now, and that no earlier call has returned.
+pub(crate) fn free_address() -> Result<SocketAddr, BenchError> {
     forebay_launcher::free_address()
-        .map(|address| address.port())
         .map_err(|source| BenchError::Io { what: "looking for a free port", source })
 }
 

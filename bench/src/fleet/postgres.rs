@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::ports::free_port;
-use super::process::{OwnedDir, OwnedProcess, none_has_died};
+use forebay_launcher::Process;
+use forebay_launcher::process::{START_MAX, none_has_died};
+
+use super::Place;
+use super::ports::free_address;
+use super::process::OwnedDir;
 use super::spawn::{Output, shown, spawn};
-use super::{Place, READY_TIMEOUT};
 use crate::error::BenchError;
 use crate::sys;
 
@@ -45,7 +48,7 @@ log_checkpoints = on
 pub(crate) struct Postgres {
     programs: PathBuf,
     /// In the order of [`NAMES`], each with its port.
-    servers: Vec<(OwnedProcess, u16)>,
+    servers: Vec<(Process, u16)>,
     dir: OwnedDir,
     /// What it adds to `postgresql.conf`.
     pub(crate) settings: String,
@@ -84,16 +87,16 @@ impl Postgres {
                 cluster.append(&format!("{name}/postgresql.conf"), &settings)?;
                 cluster.append(&format!("{name}/standby.signal"), "")?;
             }
-            let (port, data) = (free_port()?, cluster.path(name));
+            let (port, data) = (free_address()?.port(), cluster.path(name));
             let words = cluster.as_owner(&["postgres", "-D", &data, "-p", &port.to_string()]);
             let spawned = spawn("postgres", &words, place, data.as_ref(), Output::Log)?;
             cluster.servers.push((spawned.process, port));
-            cluster.wait_until(port, "true", READY_TIMEOUT)?;
+            cluster.wait_until(port, "true", START_MAX)?;
         }
         let has_quorum = format!(
             "count(*) + 1 = {servers} from pg_stat_replication where sync_state = 'quorum'"
         );
-        cluster.wait_until(cluster.servers[0].1, &has_quorum, READY_TIMEOUT)?;
+        cluster.wait_until(cluster.servers[0].1, &has_quorum, START_MAX)?;
         // LZ4 costs less CPU than the default method, but not every build has it.
         if cluster.sql("alter system set wal_compression = lz4").is_ok() {
             cluster.sql("select pg_reload_conf()")?;
@@ -216,8 +219,7 @@ impl Postgres {
 
     /// The checkpoints that the primary has completed.
     pub(crate) fn checkpoints(&self) -> usize {
-        let log = fs::read_to_string(self.servers[0].0.log()).unwrap_or_default();
-        log.matches("checkpoint complete").count()
+        self.servers[0].0.said().matches("checkpoint complete").count()
     }
 
     /// The CPU microseconds, and the bytes read and written, of all processes that the servers have had.
@@ -242,8 +244,8 @@ impl Drop for Postgres {
     /// After SIGKILL, a server's children would still write to the directory that is being removed.
     fn drop(&mut self) {
         for (process, _) in self.servers.iter().rev() {
-            sys::signal(process.pid(), libc::SIGQUIT);
-            let _ = sys::wait_for_cpu_micros(process.pid());
+            process.signal("QUIT");
+            process.wait();
         }
     }
 }

@@ -1,34 +1,45 @@
-//! Spawns a store's process: pins it to a core, redirects its output, and reports start-up
-//! failures.
+//! Starts a store's process on its core and in its cgroup, and turns a failed start into an error.
 
-use std::fs::{File, OpenOptions};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
+use forebay_launcher::{Process, ReadyLine};
 use forebay_net::ring::cores_allowed;
 
 use super::Place;
-use super::process::OwnedProcess;
 use crate::error::BenchError;
 
 /// Where a program's stdout goes; stderr always goes to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Output {
-    /// To this tool, which reads a line of it.
+    /// To this tool, which reads the ready line.
     Pipe,
-    /// To the log too: some programs say there why they end.
+    /// To the log too: some programs print there why they exit.
     Log,
 }
 
 /// A program that runs.
 #[derive(Debug)]
 pub(super) struct Spawned {
-    pub(super) process: OwnedProcess,
+    pub(super) name: String,
+    pub(super) process: Process,
     /// As one would type it.
     pub(super) command: String,
 }
 
-/// Starts `words` in `place`; what it says goes to a log in `dir`.
+impl Spawned {
+    pub(super) fn wait_until_ready(&mut self) -> Result<ReadyLine, BenchError> {
+        self.process.wait_until_ready().map_err(|_| self.failure())
+    }
+
+    /// The error for a program that has exited or never served.
+    pub(super) fn failure(&self) -> BenchError {
+        let (name, command) = (self.name.clone(), self.command.clone());
+        BenchError::DoesNotStart { name, words: self.process.log_tail(), command }
+    }
+}
+
+/// Starts `words` in `place`, with a log in `dir`.
 pub(super) fn spawn(
     name: &str,
     words: &[String],
@@ -44,40 +55,19 @@ pub(super) fn spawn(
             "--server-core {core}: this process may use only cores {allowed:?}"
         )));
     }
-    let command_shown = shown(words, place.core);
+    let (name, command) = (name.to_owned(), shown(words, place.core));
     let words = super::cgroup::confine(words)?;
-    let log = dir.join("log-of-this-run");
-    let failed = |source| BenchError::File { path: log.clone(), source };
-    let errors = File::create(&log).map_err(failed)?;
-    let stdout = match output {
-        Output::Pipe => Stdio::piped(),
-        // Its own handle that appends, so that the two do not write over each other.
-        Output::Log => OpenOptions::new().append(true).open(&log).map_err(failed)?.into(),
-    };
-    drop(errors);
-    let errors = OpenOptions::new().append(true).open(&log).map_err(failed)?;
-    let started = OwnedProcess::start(name, &log, || {
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).stdin(Stdio::null()).stdout(stdout).stderr(errors);
-        // `forebay dev` must fail instead of falling back to its portable driver.
-        command.env("FOREBAY_DRIVER", "io_uring");
-        crate::sys::prepare_child(&mut command, place.core);
-        command.spawn()
-    });
-    match started {
-        Ok(process) => Ok(Spawned { process, command: command_shown }),
+    let (mut program, log) = (Command::new(&words[0]), dir.join("log-of-this-run"));
+    // `forebay dev` must fail instead of falling back to its portable driver.
+    program.args(&words[1..]).env("FOREBAY_DRIVER", "io_uring");
+    crate::sys::prepare_child(&mut program, place.core);
+    match Process::start_logged(&name, &mut program, &log, output == Output::Pipe) {
+        Ok(process) => Ok(Spawned { name, process, command }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(BenchError::NotInstalled {
-                name: name.to_owned(),
-                program: words[0].clone(),
-                remedy: remedy(&words[0]),
-            })
+            let (program, remedy) = (words[0].clone(), remedy(&words[0]));
+            Err(BenchError::NotInstalled { name, program, remedy })
         }
-        Err(error) => Err(BenchError::DoesNotStart {
-            name: name.to_owned(),
-            words: error.to_string(),
-            command: command_shown,
-        }),
+        Err(error) => Err(BenchError::DoesNotStart { name, words: error.to_string(), command }),
     }
 }
 
@@ -113,15 +103,6 @@ fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// The error for a program that ended or never served.
-pub(super) fn does_not_start(name: &str, command: &str, process: &OwnedProcess) -> BenchError {
-    BenchError::DoesNotStart {
-        name: name.to_owned(),
-        words: process.log_tail(),
-        command: command.to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,22 +125,5 @@ mod tests {
         let words = [dir.path().join("no-such-program").display().to_string()];
         let error = spawn("redis", &words, &place, dir.path(), Output::Log).unwrap_err();
         assert!(error.to_string().contains("apt-get install redis-server"), "{error}");
-    }
-
-    #[test]
-    fn a_program_that_ends_at_once_leaves_its_last_words() {
-        let dir = tempfile::tempdir().unwrap();
-        let place = Place::at(dir.path(), None);
-        let words = ["sh", "-c", "echo out; echo and err >&2; exit 7"].map(str::to_owned);
-        let Spawned { process, command } =
-            spawn("x", &words, &place, dir.path(), Output::Log).unwrap();
-        let began = std::time::Instant::now();
-        while process.ended().is_none() {
-            assert!(began.elapsed().as_secs() < 10);
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
-        let said = does_not_start("x", &command, &process).to_string();
-        assert!(said.contains("exit code 7"), "{said}");
-        assert!(said.contains("out\n") && said.contains("and err"), "{said}");
     }
 }

@@ -373,6 +373,6 @@ impl Day<'_> {
         while self.traffic.elapsed() < end && !self.is_interrupted.load(Relaxed) {
             std::thread::sleep(Duration::from_millis(10));
         }
-        process::none_has_died()
+        Ok(forebay_launcher::process::none_has_died()?)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use forebay_launcher::ledger::Verdict;
+use forebay_launcher::process::none_has_died;
 use forebay_net::admin::GroupDescription;
 use forebay_net::client::{ClientError, Table};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,6 @@ use tokio::runtime::Runtime;
 use super::TABLE;
 use super::ledger::Ledger;
 use crate::error::BenchError;
-use crate::fleet::process::none_has_died;
 use crate::fleet::site::{Site, ZONES};
 
 /// How long a cluster without faults may take to serve, or to restore and compare all replicas.

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::total;
 use serde::Serialize;
 
 use super::Bench;
 use super::foreground::{Foreground, Window};
 use crate::error::BenchError;
-use crate::fleet::metrics::total;
 use crate::runner::observe::{self, Seen};
 
 /// Between two looks, until the log replica is in place.

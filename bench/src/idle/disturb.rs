@@ -13,13 +13,13 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::{Metrics, total};
 use serde::Serialize;
 
 use super::IdleArgs;
 use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
-use crate::fleet::metrics::{Metrics, total};
 
 /// How long all three are stopped.
 const PAUSED: Duration = Duration::from_secs(2);
@@ -159,7 +159,7 @@ fn step_of(
 
 fn of(cluster: &Cluster, nodes: &[usize]) -> Result<Vec<Metrics>, BenchError> {
     let https = cluster.https();
-    nodes.iter().map(|node| Metrics::read(https[*node])).collect()
+    Ok(Metrics::read_all(nodes.iter().map(|node| https[*node]))?)
 }
 
 pub(super) fn markdown(steps: &[Recovery]) -> String {

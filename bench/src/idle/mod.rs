@@ -15,6 +15,7 @@ mod disturb;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::total;
 use serde::Serialize;
 
 use crate::amount::{count32, mib, seconds};
@@ -22,7 +23,6 @@ use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::total;
 use crate::fleet::process::end_all_on_interrupt;
 use crate::runner::observe::{ELECTIONS_MAX, until_led};
 use crate::runner::{self, tables};

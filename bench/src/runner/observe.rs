@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::total;
 use serde::Deserialize;
 
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
-use crate::fleet::metrics::total;
 
 /// How long many new groups may take to elect leaders, and how often their metrics are read meanwhile.
 pub(crate) const ELECTIONS_MAX: Duration = Duration::from_secs(600);

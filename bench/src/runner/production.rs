@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::Metrics;
+
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
-use crate::fleet::metrics::Metrics;
 
 /// The arguments of `forebay` that create the table.
 pub(crate) const CREATE_TABLE: &str = "tables create usertable --key id:S --partitions 3";

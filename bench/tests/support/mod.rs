@@ -5,12 +5,11 @@ pub(crate) mod stores;
 pub(crate) mod tap;
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
 use forebay_core::testing::or_soak;
-pub(crate) use forebay_launcher::{OwnedChild, ReadyLine, signal, skip};
-use forebay_launcher::{require_direct, require_io_uring};
+pub(crate) use forebay_launcher::{OwnedChild, Process, signal, skip, wait_for};
+use forebay_launcher::{procfs, require_direct, require_io_uring};
 
 /// The tool.
 pub(crate) fn program() -> &'static Path {
@@ -32,16 +31,6 @@ pub(crate) fn can_store() -> bool {
     require_io_uring() && require_direct(durable_dir().path())
 }
 
-/// Polls until the condition holds.
-#[track_caller]
-pub(crate) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// Waits until a run with Gets, which reports into this directory, has measured its first second.
 #[track_caller]
 pub(crate) fn wait_until_measured(report: &Path) {
@@ -50,19 +39,17 @@ pub(crate) fn wait_until_measured(report: &Path) {
 
 /// Waits until a generator thread of the process has slept often, which it does only once its load has begun.
 #[track_caller]
-pub(crate) fn wait_until_generating(process: &Child) {
+pub(crate) fn wait_until_generating(pid: u32) {
     let is_busy = |status: &str| {
         let sleeps = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
         sleeps.is_some_and(|count| count.trim().parse::<u64>().unwrap() > 50)
     };
-    wait_for("load", || thread_status(process, "generator-0").is_some_and(|it| is_busy(&it)));
+    wait_for("load", || thread_status(pid, "generator-0").is_some_and(|it| is_busy(&it)));
 }
 
 /// The kernel's status of the process's thread with this name, if it has one.
-pub(crate) fn thread_status(process: &Child, name: &str) -> Option<String> {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", process.id())).ok()?.flatten();
-    let mut all = threads.flat_map(|it| std::fs::read_to_string(it.path().join("status")));
-    all.find(|status| status.starts_with(&format!("Name:\t{name}\n")))
+pub(crate) fn thread_status(pid: u32, name: &str) -> Option<String> {
+    procfs::threads(pid, "status").find_map(|(own, status)| (own == name).then_some(status))
 }
 
 /// A directory on the disk that the build is on: the temporary one may be in memory, where nothing is
@@ -117,53 +104,27 @@ pub(crate) fn report(dir: &Path) -> serde_json::Value {
     serde_json::from_slice(&std::fs::read(dir.join("report.json")).unwrap()).unwrap()
 }
 
-/// A server of this project: one that says `ready native=ADDR` when it serves.
-pub(crate) struct Server {
-    process: OwnedChild,
-    /// Where it serves.
-    pub(crate) address: String,
-    pub(crate) ready: ReadyLine,
+/// Starts a server of this project, and waits for its ready line.
+pub(crate) fn serve(command: &mut Command) -> Process {
+    let mut server = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
+    server.wait_until_ready().unwrap();
+    server
 }
 
-impl Server {
-    /// Starts `program` in `dir`.
-    pub(crate) fn start(program: &Path, args: &[&str], dir: &Path) -> Server {
-        let child = Command::new(program)
-            .args(args)
-            .env("FOREBAY_DRIVER", "io_uring")
-            .current_dir(dir)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn();
-        let mut process = OwnedChild(child.unwrap());
-        let ready = ReadyLine::read(process.0.stdout.take().unwrap()).unwrap();
-        let address = ready.value("native").unwrap().to_owned();
-        Server { process, address, ready }
-    }
+/// A standalone `forebay dev` with this driver and further options, in `dir`. None after a skip.
+pub(crate) fn dev(driver: &str, options: &str, dir: &Path) -> Option<Process> {
+    let line =
+        format!("dev --nodes 1 --data data --native 127.0.0.1:0 --http 127.0.0.1:0 {options}");
+    let mut command = Command::new(forebay()?);
+    Some(serve(
+        command.args(line.split_whitespace()).env("FOREBAY_DRIVER", driver).current_dir(dir),
+    ))
+}
 
-    /// A standalone `forebay dev` with this driver, in `dir`. None after a skip.
-    pub(crate) fn dev(driver: &str, dir: &Path) -> Option<Server> {
-        let (driver, program) = (format!("FOREBAY_DRIVER={driver}"), forebay()?);
-        let mut args = vec![&driver, program.to_str().unwrap(), "dev", "--nodes", "1"];
-        args.extend("--data data --native 127.0.0.1:0 --http 127.0.0.1:0".split(' '));
-        Some(Server::start(Path::new("env"), &args, dir))
-    }
-
-    /// A bare echo on a port that the kernel chooses. None after a skip.
-    pub(crate) fn floor() -> Option<Server> {
-        let args = ["floor", "--mode", "echo", "--listen", "127.0.0.1:0"];
-        require_io_uring().then(|| Server::start(program(), &args, Path::new(".")))
-    }
-
-    /// Ends it at once.
-    pub(crate) fn kill(&mut self) {
-        self.process.kill();
-    }
-
-    /// Lets it stand still, connections and all.
-    pub(crate) fn pause(&self) {
-        signal(&self.process.0, "STOP");
-    }
+/// A floor server that only echoes. None after a skip.
+pub(crate) fn floor() -> Option<Process> {
+    let args = "floor --mode echo --listen 127.0.0.1:0";
+    require_io_uring().then(|| serve(&mut tool(args, Path::new("."))))
 }
 
 /// The pace of a run whose speed does not matter. A closed loop keeps all cores busy, so only the soak has one.

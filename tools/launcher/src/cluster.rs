@@ -4,7 +4,7 @@
 //!   Shape ─► Plan ─► forebay certs … ─► forebay node --config …, for each node ─► forebay admin init …
 //! ```
 //!
-//! The caller runs the commands and owns the processes: a test captures their logs, a benchmark pins them to cores,
+//! The caller turns the commands into [`crate::Process`]es: a benchmark pins them to cores,
 //! and a game day starts them in namespaces. A node is known by its *place*, its index in the plan.
 //!
 //! The plan itself writes only keys that every release knows, because a node may run any of them.
@@ -167,4 +167,20 @@ pub fn tls_section(directory: &Path, name: &str) -> String {
     let files = [&format!("{name}.pem"), &format!("{name}.key"), "authority.pem"];
     let [certificate, key, authority] = files.map(|file| directory.join(file));
     format!("[tls]\ncertificate = {certificate:?}\nkey = {key:?}\nauthority = {authority:?}\n")
+}
+
+/// The configuration of a MemDS server for these nodes, or of a router for these MemDS servers.
+pub fn role_config(role: &str, upstream: &[SocketAddr], [native, http]: [SocketAddr; 2]) -> String {
+    let key = if role == "memds" { "nodes" } else { "memds" };
+    let upstream = Vec::from_iter(upstream.iter().map(SocketAddr::to_string));
+    format!("role = {role:?}\n{key} = {upstream:?}\nnative = \"{native}\"\nhttp = \"{http}\"\n")
+}
+
+/// The file that `forebay generate cluster` has written into `folder`, changed to run there, beside other nodes.
+pub fn generated_config(folder: &Path, data: &Path) -> io::Result<String> {
+    let text = std::fs::read_to_string(folder.join("forebay.toml"))?;
+    Ok(format!("pin_cores = false\n{text}")
+        .replace("/etc/forebay", &folder.to_string_lossy())
+        .replace("/var/lib/forebay", &data.to_string_lossy())
+        .replace("threads = \"auto\"", "threads = 1"))
 }

@@ -1,8 +1,8 @@
 //! Routers and MemDS servers in front of a cluster, each in a process of its own.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use forebay_launcher::cluster::role_config;
 use forebay_net::client::{Client, ClientConfig};
 
 use super::nodes::{Nodes, make_certificates, tls_section};
@@ -31,22 +31,18 @@ impl Front {
                 tls_section(&at, "front")
             }
         };
-        let list = |addresses: &[SocketAddr]| {
-            let names = addresses.iter().map(|at| format!("\"{at}\""));
-            names.collect::<Vec<_>>().join(", ")
-        };
         let places = free_addresses(4);
         let mut front = Front { files: Vec::new(), running: Vec::new() };
         for (place, at) in places.iter().enumerate() {
+            let addresses = [*at, "127.0.0.1:0".parse().unwrap()];
             let role = match MEMDS.contains(&place) {
-                true => format!("role = \"memds\"\nnodes = [{}]\n", list(&nodes.natives)),
+                true => role_config("memds", &nodes.natives, addresses),
                 false => {
-                    format!("role = \"router\"\nmemds = [{}]\naz = {place}\n", list(&places[..2]))
+                    role_config("router", &places[..2], addresses) + &format!("az = {place}\n")
                 }
             };
             let file = dir.join(format!("front-{place}.toml"));
-            let text = format!("{role}native = \"{at}\"\nhttp = \"127.0.0.1:0\"\n{tls}");
-            std::fs::write(&file, text).unwrap();
+            std::fs::write(&file, role + &tls).unwrap();
             front.files.push(file);
             front.running.push(None);
             front.restart(place);
@@ -61,9 +57,7 @@ impl Front {
 
     /// SIGKILL, and waits for the end.
     pub fn kill(&mut self, place: usize) {
-        let mut node = self.running[place].take().expect("it runs");
-        node.kill();
-        drop(node.end());
+        drop(self.running[place].take().expect("it runs"));
     }
 
     /// One that runs.

@@ -1,14 +1,13 @@
 //! A MinIO server on loopback, with one bucket. `.ci/steps` installs the program.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use forebay_archive::{Bucket, Location};
-use forebay_launcher::OwnedChild;
+use forebay_launcher::Process;
 
-use super::nodes::wait_for;
 use super::process::{AWS_KEY_ID, AWS_SECRET, free_addresses};
 use super::{http, skip};
 
@@ -20,7 +19,7 @@ pub struct Minio {
     program: PathBuf,
     dir: PathBuf,
     at: SocketAddr,
-    child: Option<OwnedChild>,
+    process: Option<Process>,
 }
 
 impl Minio {
@@ -35,7 +34,7 @@ impl Minio {
         }
         let dir = dir.join("minio");
         fs::create_dir_all(dir.join("data/bucket")).unwrap();
-        let mut minio = Minio { program, dir, at: free_addresses(1)[0], child: None };
+        let mut minio = Minio { program, dir, at: free_addresses(1)[0], process: None };
         minio.restart();
         Some(minio)
     }
@@ -63,7 +62,7 @@ impl Minio {
     }
 
     pub fn kill(&mut self) {
-        self.child = None;
+        self.process = None;
     }
 
     /// Starts it at the same address, and waits until it serves.
@@ -74,11 +73,10 @@ impl Minio {
         command.envs([("MINIO_ROOT_USER", AWS_KEY_ID), ("MINIO_ROOT_PASSWORD", AWS_SECRET)]);
         // No console port, and no look for updates.
         command.envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]);
-        command.stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(File::create(self.dir.join("log")).unwrap());
-        self.child = Some(OwnedChild(command.spawn().unwrap()));
-        wait_for("served by MinIO", || {
-            http::try_get(self.at, "/minio/health/cluster").is_some_and(|it| it.code == 200)
-        });
+        let process = Process::start_logged("MinIO", &mut command, &self.dir.join("log"), false);
+        let process = self.process.insert(process.unwrap());
+        let health = || http::try_get(self.at, "/minio/health/cluster");
+        let serves = process.wait_until_serving(|| health().is_some_and(|it| it.code == 200));
+        assert!(serves, "{}", process.log_tail());
     }
 }

@@ -1,10 +1,8 @@
-//! What the tests of the real binary share: scratch directories, processes that end with their
-//! test, clusters of them and their writers, a small disk, a blocking client of the native protocol, and of
-//! the operator's HTTP.
+//! What the tests of the real binary share: scratch directories, servers and clusters that end with their test, writers,
+//! and clients. `forebay-launcher` runs the processes.
 #![allow(unreachable_pub, reason = "it is a module of tests, never of a library")]
 
 pub mod client;
-pub mod disk;
 pub mod front;
 pub mod history;
 pub mod http;
@@ -20,7 +18,7 @@ pub mod writers;
 use std::path::{Path, PathBuf};
 
 pub use forebay_launcher::http::read_some;
-pub use forebay_launcher::skip;
+pub use forebay_launcher::{disk, skip};
 use forebay_launcher::{require_direct, require_io_uring};
 use tempfile::TempDir;
 use tokio::sync::Mutex;

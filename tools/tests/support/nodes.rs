@@ -23,24 +23,19 @@ use forebay_core::testing::or_soak;
 use forebay_core::version::ClusterVersion;
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
 pub use forebay_launcher::cluster::{Speaks, tls_section};
+use forebay_launcher::poll;
+pub use forebay_launcher::{PATIENCE, wait_for};
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::frame::Inbox;
 use forebay_net::machine::SendBuf;
 use forebay_net::tls::ClientTls;
 
-use super::process::{Node, code, command, forebay, free_addresses, piped, stderr, stdout};
+use super::process::{Node, code, command, forebay, free_addresses, stderr, stdout};
 use super::text;
 
-/// What nothing in a test of clusters may take longer than, on a machine however busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The shortest time between two polls.
 const PAUSE: Duration = Duration::from_millis(20);
-
-/// Sleeps between two polls, for longer the longer the wait has lasted, because most polls start a process.
-fn pause_since(begun: Instant) {
-    std::thread::sleep((PAUSE + begun.elapsed() / 8).min(10 * PAUSE));
-}
 
 /// The members of each group that answer: the place of the node, and what its shard says.
 pub type Members = BTreeMap<u64, Vec<(usize, serde_json::Value)>>;
@@ -327,22 +322,19 @@ impl Nodes {
 
     /// SIGKILL, and waits for the end.
     pub fn kill(&mut self, place: usize) {
-        let mut node = self.running[place].take().expect("it runs");
-        node.kill();
-        drop(node.end());
+        drop(self.take(place));
     }
 
     /// SIGTERM, which must end it well.
     pub fn end(&mut self, place: usize) {
-        self.running[place].take().expect("it runs").stop();
+        self.take(place).stop();
     }
 
     /// Starts a node that is to end by itself: the number of its end, and what it said.
     pub fn start_to_end(&mut self, place: usize) -> (i32, String) {
         assert!(self.running[place].is_none(), "node {place} runs");
-        let mut command = command();
-        command.arg("node").arg("--config").arg(self.dir.join(format!("node-{place}.toml")));
-        piped(&mut command);
+        let file = self.dir.join(format!("node-{place}.toml"));
+        let command = Node::configured_command(command(), &file);
         let (status, said) = match Node::try_spawn(command) {
             Ok(node) => {
                 let (status, _, said) = node.end();
@@ -436,15 +428,12 @@ impl Nodes {
 
     /// Looks until `check` finds what it looks for in the members of all groups.
     pub fn wait_for<T>(&self, what: &str, mut check: impl FnMut(&Members) -> Option<T>) -> T {
-        let begun = Instant::now();
-        loop {
-            let groups = self.members();
-            if let Some(found) = check(&groups) {
-                return found;
-            }
-            assert!(begun.elapsed() < PATIENCE, "not {what}: {groups:#?}");
-            pause_since(begun);
-        }
+        let mut groups = Members::new();
+        let found = poll(PATIENCE, PAUSE, || {
+            groups = self.members();
+            check(&groups)
+        });
+        found.unwrap_or_else(|| panic!("not {what}: {groups:#?}"))
     }
 
     /// Waits until `is_so` of every group, as its leader describes it; how long that took.
@@ -501,11 +490,7 @@ impl Nodes {
 
     /// A node that leads some group of `table`, and serves.
     pub fn leader(&self, table: &str) -> usize {
-        self.wait_for("led", |groups| {
-            let mut all = groups.values().flatten();
-            let leads = all.find(|(_, member)| member["table"] == table && leads(member));
-            leads.map(|(place, _)| *place)
-        })
+        self.lead(table).0
     }
 }
 
@@ -551,15 +536,6 @@ pub fn leads(member: &serde_json::Value) -> bool {
 pub fn metric(nodes: &Nodes, place: usize, name: &str) -> u64 {
     let series = |shard| format!("forebay_shard_{name}{{shard=\"{shard}\"}}");
     (0..nodes.shape.shards[place]).map(|shard| nodes.node(place).metric(&series(shard))).sum()
-}
-
-/// Waits until it is so.
-pub fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "not {what}");
-        pause_since(begun);
-    }
 }
 
 /// Waits until a checkpoint of a node's shard 0 has all applied writes of a partition with at least `items` items.

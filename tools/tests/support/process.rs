@@ -1,22 +1,18 @@
 //! The binary as a process: run to its end, or serving until the test is over.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use forebay_launcher::{OwnedChild, ReadyLine, free_run, port_run};
+use forebay_launcher::metrics::Metrics;
+use forebay_launcher::{Process, free_run, port_run, procfs};
 
 use super::{http, text};
-
-/// How long a node may take to end after a signal.
-const END: Duration = Duration::from_secs(30);
 
 /// Free adjacent loopback addresses, for nodes that must know each other's before they start, and restart on them.
 pub fn free_addresses(count: u16) -> Vec<SocketAddr> {
@@ -121,12 +117,23 @@ pub fn smallest_config(file: &Path, data: &Path, shards: u16) {
 
 /// A serving node. Killed with its test.
 pub struct Node {
-    child: OwnedChild,
-    ready: ReadyLine,
-    errors: Option<JoinHandle<String>>,
-    said: Arc<Mutex<Vec<u8>>>,
+    process: Process,
     /// From the start of the process until it served.
     pub started_in: Duration,
+}
+
+impl Deref for Node {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
 }
 
 impl Node {
@@ -168,55 +175,12 @@ impl Node {
     /// The same, or how it ended and what it said.
     pub fn try_spawn(mut command: Command) -> Result<Node, (ExitStatus, String)> {
         let begun = Instant::now();
-        let mut child = command.spawn().unwrap();
-        // Read all along, so that nothing of it is missing; it may go elsewhere.
-        let pipe = child.stderr.take();
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::clone(&said);
-        let errors = std::thread::spawn(move || {
-            let lines = pipe.map(BufReader::new).into_iter().flat_map(|pipe| pipe.split(b'\n'));
-            for line in lines.map_while(Result::ok) {
-                heard.lock().unwrap().extend(line.into_iter().chain([b'\n']));
-            }
-            String::from_utf8_lossy(&heard.lock().unwrap()).into_owned()
-        });
-        let ready = match ReadyLine::read(child.stdout.as_mut().unwrap()) {
-            Ok(ready) => ready,
-            Err(line) => {
-                let status = child.wait().unwrap();
-                return Err((status, format!("'{line}' {}", errors.join().unwrap())));
-            }
-        };
-        let child = OwnedChild(child);
-        Ok(Node { child, ready, errors: Some(errors), said, started_in: begun.elapsed() })
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.child.0.id()
-    }
-
-    pub fn ready_line(&self) -> &str {
-        self.ready.as_str()
-    }
-
-    /// The value of `name=` on the ready line.
-    pub fn value(&self, name: &str) -> &str {
-        self.ready.value(name).unwrap_or_else(|| panic!("no {name} in: {}", self.ready_line()))
-    }
-
-    /// Where shard 0 listens.
-    pub fn native(&self) -> SocketAddr {
-        self.value("native").parse().unwrap()
-    }
-
-    /// Where the operator's HTTP listens.
-    pub fn http(&self) -> SocketAddr {
-        self.value("http").parse().unwrap()
-    }
-
-    /// What it has written to standard error until now.
-    pub fn said(&self) -> String {
-        String::from_utf8_lossy(&self.said.lock().unwrap()).into_owned()
+        let mut process = Process::start(&mut command).unwrap();
+        if let Err(line) = process.wait_until_ready() {
+            let (status, _, log) = process.end();
+            return Err((status, format!("'{line}' {log}")));
+        }
+        Ok(Node { process, started_in: begun.elapsed() })
     }
 
     /// What `/status` says.
@@ -226,35 +190,17 @@ impl Node {
 
     /// The value of a metric with these labels (as written, such as `{shard="0"}`).
     pub fn metric(&self, name: &str) -> u64 {
-        let text = http::get(self.http(), "/metrics").body;
-        let mut lines = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        let value = lines.next().unwrap_or_else(|| panic!("no {name} in:\n{text}"));
-        value.parse::<f64>().unwrap() as u64
+        let metrics = self.metrics();
+        metrics.series(name).unwrap_or_else(|| panic!("no {name} in {metrics:#?}")) as u64
     }
 
-    pub fn signal(&self, name: &str) {
-        forebay_launcher::signal(&self.child.0, name);
+    pub fn metrics(&self) -> Metrics {
+        Metrics::read(self.http()).unwrap()
     }
 
-    /// SIGKILL, without waiting.
-    pub fn kill(&mut self) {
-        self.child.0.kill().unwrap();
-    }
-
-    /// Waits for the end; how it ended, what else it printed on standard output, and its errors.
-    pub fn end(mut self) -> (ExitStatus, String, String) {
-        let deadline = Instant::now() + END;
-        let status = loop {
-            if let Some(status) = self.child.0.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < deadline, "it does not end");
-            std::thread::sleep(Duration::from_millis(2));
-        };
-        let mut rest = String::new();
-        self.child.0.stdout.take().unwrap().read_to_string(&mut rest).unwrap();
-        let errors = self.errors.take().unwrap().join().unwrap();
-        (status, rest, errors)
+    /// Waits for the exit, and returns its status, the rest of standard output, and the log.
+    pub fn end(self) -> (ExitStatus, String, String) {
+        self.process.end()
     }
 
     /// SIGTERM, and a clean end.
@@ -270,17 +216,6 @@ impl Node {
         assert!(!errors.contains("although the other nodes are not ready"), "{errors}");
         assert_eq!(rest, "", "one line on standard output");
         errors
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.child.kill();
-        if std::thread::panicking()
-            && let Some(errors) = self.errors.take()
-        {
-            eprintln!("the node said: {}", errors.join().unwrap_or_default());
-        }
     }
 }
 
@@ -304,12 +239,5 @@ pub fn inspect_field(data: &Path, subject: &str, field: &str) -> u64 {
 
 /// CPU time that the process's threads have taken, in seconds. Exact, where ticks miss short turns.
 pub fn cpu_seconds(pid: u32) -> f64 {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-    let nanos = threads.map(|thread| {
-        let stat = fs::read_to_string(thread.unwrap().path().join("schedstat"));
-        // One may have ended in between.
-        let ran = stat.ok().and_then(|stat| stat.split(' ').next()?.parse::<u64>().ok());
-        ran.unwrap_or(0)
-    });
-    nanos.sum::<u64>() as f64 / 1e9
+    procfs::cpu_nanos([pid], "") as f64 / 1e9
 }

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use forebay_launcher::{OwnedChild, ReadyLine};
+use forebay_launcher::{Process, ReadyLine};
 use forebay_net::client::{Client, ClientConfig};
 
 use super::nodes::PATIENCE;
 
 /// Dropping it kills the process.
 pub struct DevRegions {
-    _child: OwnedChild,
+    _process: Process,
     ready: [ReadyLine; 2],
 }
 
@@ -26,13 +26,13 @@ impl DevRegions {
         let options =
             "dev --regions 2 --nodes 1 --log 64MiB --native 127.0.0.1:0 --http 127.0.0.1:0";
         program.args(options.split(' ')).args(more).arg("--data").arg(data).stdout(Stdio::piped());
-        let mut child = OwnedChild(program.spawn().unwrap());
+        let mut process = Process::start(&mut program).unwrap();
         let ready = ["region-1", "region-2"].map(|region| {
-            let line = ReadyLine::read(child.0.stdout.as_mut().unwrap()).unwrap();
+            let line = process.wait_until_ready().unwrap();
             assert_eq!(line.value("region"), Some(region));
             line
         });
-        DevRegions { _child: child, ready }
+        DevRegions { _process: process, ready }
     }
 
     /// An address in a region's ready line.

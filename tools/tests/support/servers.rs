@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use forebay_launcher::cluster::generated_config;
 use forebay_net::client::{ClientConfig, ClientTls};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -76,12 +77,9 @@ impl Servers {
         let output = forebay(&Vec::from_iter(words.split(' ').chain([text(&archive)])));
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         for host in HOSTS {
-            let config = fs::read_to_string(format!("cluster/{host}/forebay.toml")).unwrap();
-            let config = format!("pin_cores = false\nlog_segments = 4\n{config}")
-                .replace("/etc/forebay", &format!("cluster/{host}"))
-                .replace("/var/lib/forebay", &format!("{host}.data"))
-                .replace("threads = \"auto\"", "threads = 1");
-            fs::write(format!("{host}.toml"), config).unwrap();
+            let (folder, data) = (format!("cluster/{host}"), format!("{host}.data"));
+            let config = generated_config(folder.as_ref(), data.as_ref()).unwrap();
+            fs::write(format!("{host}.toml"), format!("log_segments = 4\n{config}")).unwrap();
             self.start(host);
         }
     }

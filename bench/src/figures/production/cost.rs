@@ -1,13 +1,14 @@
 //! `figures --only put-cost`: the device traffic and the space of the production Put, for one replica in a steady
 //! state, compared with RocksDB.
 
+use forebay_launcher::metrics::total;
+
 use super::store::{Round, Servers as _};
 use super::{Bench, forebay};
 use crate::compare::BenchArgs;
 use crate::error::BenchError;
 use crate::figures::lsm::{self, Variant};
 use crate::figures::steady::{self, Data, Outcome};
-use crate::fleet::metrics::total;
 use crate::runner::production::ITEM_BYTES;
 
 pub(in crate::figures) fn put_cost(bench: &mut Bench<'_>) -> Result<(), BenchError> {

@@ -1,8 +1,9 @@
 //! The production workload for a Forebay cluster.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use forebay_launcher::metrics::{Metrics, total};
+use forebay_launcher::procfs;
 use forebay_net::ring;
 
 use super::Bench;
@@ -11,8 +12,7 @@ use crate::compare::contest;
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::{Metrics, total};
-use crate::fleet::ports::free_port;
+use crate::fleet::ports::free_address;
 use crate::protocols::dynamodb;
 use crate::runner::production::{CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, create_index, quiet};
 use crate::sys;
@@ -46,7 +46,7 @@ pub(super) fn load(
     nodes: usize,
     records: &mut Option<u64>,
 ) -> Result<Loaded, BenchError> {
-    let (args, api) = (bench.args, SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)));
+    let (args, api) = (bench.args, free_address()?);
     let shape = Shape {
         nodes,
         api: Some(api),
@@ -148,7 +148,7 @@ impl Servers for Loaded {
         let (cluster, nodes) = (&self.cluster, self.cluster.metrics()?);
         let totals = [
             cluster.cpu_micros(),
-            sys::named_threads_cpu_nanos(cluster.pids(), "router") / 1000,
+            procfs::cpu_nanos(cluster.pids(), "router") / 1000,
             cluster.pids().filter_map(sys::read_bytes).sum(),
             cluster.written_bytes().unwrap_or(0),
         ];

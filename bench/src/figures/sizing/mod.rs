@@ -5,10 +5,11 @@
 
 mod ceilings;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use forebay_core::plural::counted;
+use forebay_launcher::procfs;
 
 use super::{Bench, PUBLISHED_AFTER};
 use crate::compare::BenchArgs;
@@ -16,13 +17,12 @@ use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::ports::free_port;
+use crate::fleet::ports::free_address;
 use crate::fleet::{Place, client};
 use crate::report::json::Report;
 use crate::runner;
 use crate::runner::observe::until_led;
 use crate::runner::tables::{connect, create};
-use crate::sys;
 
 const GROUPS_PER_SHARD: u32 = 16;
 /// The ports of a node and its roles must fit one of the launcher's blocks.
@@ -104,7 +104,7 @@ struct Rig<'a> {
 
 impl Rig<'_> {
     fn start(args: &BenchArgs, place: Place, shards: u16) -> Result<Rig<'_>, BenchError> {
-        let api = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?));
+        let api = free_address()?;
         // Every round includes checkpoints, however few writes a shard gets.
         let lines = "log_segments = 4\ncheckpoint_seconds = 2\n".to_owned();
         let memory_mib = 128 * u64::from(shards);
@@ -191,7 +191,7 @@ impl Rig<'_> {
     }
 
     fn cpu_micros(&self) -> [f64; THREADS.len()] {
-        THREADS.map(|prefix| sys::named_threads_cpu_nanos(self.cluster.pids(), prefix) as f64 / 1e3)
+        THREADS.map(|prefix| procfs::cpu_nanos(self.cluster.pids(), prefix) as f64 / 1e3)
     }
 
     /// Messages between shards, and bytes written to disk.

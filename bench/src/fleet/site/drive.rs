@@ -20,7 +20,7 @@ use fuser::{
 };
 
 use super::cache::CachedDisk;
-use super::{Mount, system};
+use super::{Mount, mount_on_file, system};
 use crate::error::BenchError;
 
 const IMAGE: &str = "disk.image";
@@ -73,7 +73,7 @@ impl Drive {
             opens: 0.into(),
             is_hung: false.into(),
         });
-        let mount = Mount::on_file(dir.join("drive"), |at| {
+        let mount = mount_on_file(dir.join("drive"), |at| {
             let session = Session::new(Served(Arc::clone(&shared)), at, &fuser::Config::default())
                 .map_err(|error| BenchError::NoSite { words: format!("FUSE: {error}") })?;
             std::thread::spawn(|| session.run());

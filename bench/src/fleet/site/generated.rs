@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use forebay_launcher::cluster::generated_config;
 use forebay_net::client::ClientTls;
 
 use super::{SETTINGS, output_of, system};
@@ -48,13 +49,10 @@ impl Generated {
         data: &Path,
         lines: &str,
     ) -> Result<String, BenchError> {
-        let folder = self.out.join(host(node));
-        let path = folder.join("forebay.toml");
-        let text = fs::read_to_string(&path).map_err(|source| BenchError::File { path, source })?;
-        Ok(format!("pin_cores = false\n{SETTINGS}{text}")
-            .replace("/etc/forebay", &folder.to_string_lossy())
-            .replace("/var/lib/forebay", &data.to_string_lossy())
-            .replace("threads = \"auto\"", "threads = 1")
+        let path = self.out.join(host(node));
+        let text =
+            generated_config(&path, data).map_err(|source| BenchError::File { path, source })?;
+        Ok(format!("{SETTINGS}{text}")
             .replace("[cluster]\n", &format!("[cluster]\nreplace_after_seconds = 5\n{lines}"))
             .replace("[archive]\n", "[archive]\ninterval_seconds = 1\n"))
     }

@@ -17,17 +17,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
+use forebay_launcher::disk::Mount;
+use forebay_launcher::metrics::Metrics;
 use forebay_launcher::relay::Relay;
-use forebay_launcher::{http, port_run};
+use forebay_launcher::{Process, http, port_run, run_tool};
 use forebay_net::admin::GroupDescription;
 use forebay_net::client::ClientConfig;
 use rand::Rng;
 
 use super::Place;
 use super::cluster::{Node, output_of, plan};
-use super::disk::{self, Mount};
-use super::metrics::Metrics;
-use super::process::{OwnedDir, OwnedProcess};
+use super::process::OwnedDir;
 use super::spawn::{Output, spawn};
 use crate::error::BenchError;
 use crate::sys;
@@ -67,7 +67,16 @@ fn data_directory(drive: &Drive) -> PathBuf {
 }
 
 fn system<'a>(program: &str, words: impl IntoIterator<Item = &'a str>) -> Result<(), BenchError> {
-    disk::try_run(program, words).map_err(|words| BenchError::NoSite { words })
+    run_tool(program, words).map_err(|words| BenchError::NoSite { words })
+}
+
+/// Owns what `mount` mounts on the new empty file `at`.
+fn mount_on_file(
+    at: PathBuf,
+    mount: impl FnOnce(&Path) -> Result<(), BenchError>,
+) -> Result<Mount, BenchError> {
+    fs::write(&at, "").map_err(|source| BenchError::File { path: at.clone(), source })?;
+    Mount::new(at, mount)
 }
 
 /// One node and its hardware.
@@ -269,7 +278,7 @@ impl Site {
         std::thread::sleep(LAST_FLUSH);
         // The cables go before the processes, because a machine without power closes no connection.
         servers().try_for_each(|server| server.port.set_forwarding(false))?;
-        servers().flat_map(|server| &server.node.process).for_each(OwnedProcess::kill);
+        servers().flat_map(|server| &server.node.process).for_each(|it| it.signal("KILL"));
         let lost_bytes: Result<u64, _> = drives().map(|it| it.disk().power_off(rng)).sum();
         drop(stalled);
         nodes.iter().for_each(|&node| self.servers[node].node.process = None);
@@ -432,11 +441,7 @@ impl Site {
 
     /// Starts another program beside the clients, with a new directory for its log. Its words may name `input`, a file
     /// there with this name and text.
-    pub(crate) fn spawn(
-        &self,
-        words: &[&str],
-        input: (&str, &str),
-    ) -> Result<OwnedProcess, BenchError> {
+    pub(crate) fn spawn(&self, words: &[&str], input: (&str, &str)) -> Result<Process, BenchError> {
         let (name, text) = input;
         let dir = self.dir.path().join(name).with_extension("");
         fs::create_dir(&dir)

@@ -10,7 +10,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
-use super::{Mount, system};
+use super::{Mount, mount_on_file, system};
 use crate::error::BenchError;
 
 /// No interface has this address.
@@ -42,7 +42,7 @@ pub(super) struct Port {
 impl Port {
     /// Creates the namespace of node `number`, which counts from 1, as a file in `dir`.
     pub(super) fn create(number: u8, dir: &Path) -> Result<Port, BenchError> {
-        let namespace = Mount::on_file(dir.join("net"), |at| {
+        let namespace = mount_on_file(dir.join("net"), |at| {
             system("unshare", [&*format!("--net={}", at.display()), "true"])
         })?;
         let port = Port { number, host: number, namespace };

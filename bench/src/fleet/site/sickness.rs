@@ -38,7 +38,7 @@ impl Site {
         let process = server.node.process.as_ref().expect("it runs");
         match sickness {
             Sickness::Dead => _ = self.power_off(&[node], rng)?,
-            Sickness::Paused => process.pause(),
+            Sickness::Paused => process.signal("STOP"),
             Sickness::Full => {
                 // Only the node's mount namespace has the file system. ext4 keeps what the failing call has allocated.
                 let filler =

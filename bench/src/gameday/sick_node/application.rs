@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
+use forebay_launcher::Process;
 use serde::Deserialize;
 
 use super::super::verify::Check;
 use crate::error::BenchError;
-use crate::fleet::process::OwnedProcess;
 use crate::fleet::site::Site;
 
 const MANUAL: &str = include_str!("../../../../tools/docs/operate/load-balancer.md");
@@ -38,8 +38,8 @@ pub(super) fn now_s() -> f64 {
 /// Dropping it ends both processes.
 #[derive(Debug)]
 pub(super) struct Application {
-    callers: OwnedProcess,
-    _haproxy: OwnedProcess,
+    callers: Process,
+    _haproxy: Process,
 }
 
 /// The manual's configuration, with these servers.
@@ -77,7 +77,7 @@ impl Application {
 
     /// All calls so far, once each thread has completed one that began at `since_s` or later.
     pub(super) fn calls_until_all_began(&self, since_s: f64) -> Result<Vec<Call>, String> {
-        let log = std::fs::read_to_string(self.callers.log()).map_err(|it| it.to_string())?;
+        let log = self.callers.said();
         let calls =
             Vec::from_iter(log.lines().filter_map(|it| serde_json::from_str::<Call>(it).ok()));
         let threads = BTreeSet::from_iter(
