@@ -1,35 +1,27 @@
-//! Discovers the nodes and creates the table, over blocking sockets.
-//!
-//! Only the system group's leader answers table requests, so each request goes from node to node
-//! until one answers.
+//! Discovers the nodes and their shards, and finds or creates the table, with the native client.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::{ItemRef, ValueRef};
-use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
     ArchivedDescribeNodeReply, ArchivedErrorReply, ArchivedNotLeaderReply, ArchivedTableReply,
-    CreateTableRequest, DescribeNodeRequest, DescribeTableRequest, ErrorCode, Kind, Message,
+    DescribeNodeRequest, DescribeTableRequest, ErrorCode, Kind,
 };
-use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Refusal, State, Step};
 use forebay_core::table::{KeySchema, KeyType, NODES_ATTRIBUTE, TableDescription, TableStatus};
-use forebay_core::time::Nanos;
-use forebay_net::frame::{self, Frame, FrameSerializer, PROTOCOL_VERSION};
-use forebay_net::machine::SendBuf;
-use forebay_net::tls::ClientTls;
+use forebay_net::client::{Client, ClientConfig, ClientError, ClientTls, ShardLink};
+use forebay_net::frame::{self, PROTOCOL_VERSION};
 
-use super::super::dynamodb::Stream;
-use super::super::{ProtocolError, Setup, TargetUrl, dial};
-use super::{Forebay, ID, PARTS, Route, SORT, code_name, refusal};
+use super::super::{Setup, TargetUrl};
+use super::{Forebay, ID, PARTS, Route, SORT, code_name};
 use crate::error::BenchError;
 
 /// How long a new table may take to serve, a first leader's election included.
 const TABLE_READY: Duration = Duration::from_secs(30);
-/// Between two looks at it.
+/// Between two polls of its status.
 const TABLE_POLL: Duration = Duration::from_millis(20);
 
 /// A node, as far as it is known.
@@ -40,21 +32,38 @@ struct Node {
     shards: BTreeMap<u16, SocketAddr>,
 }
 
-/// Finds or creates the table on the nodes at `url`.
+/// Finds or creates the table on the nodes at `url`. It blocks, so it must not run in an async task.
 pub(super) fn setup(
     url: &TargetUrl,
     setup: &Setup<'_>,
     tls: Option<&ClientTls>,
 ) -> Result<Forebay, BenchError> {
-    let Setup { table, sort_digits, consistent, timeout, .. } = *setup;
-    let reach = Reach { timeout, tls };
-    let (mut nodes, silent) = find_nodes(url, reach)?;
-    let mut system = System::new(nodes.iter().filter_map(|it| it.shards.get(&0)).copied(), reach);
-    let (table, others) = find_or_create(&mut system, table, &schema(sort_digits))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|source| BenchError::Io { what: "starting a client", source })?;
+    let config = ClientConfig {
+        tls: tls.cloned(),
+        connections_per_shard: 1,
+        request_timeout: setup.timeout,
+        connect_timeout: setup.timeout,
+        silence_max: setup.timeout,
+        ..ClientConfig::default()
+    };
+    runtime.block_on(discover(url, setup, &Arc::new(config)))
+}
+
+async fn discover(
+    url: &TargetUrl,
+    setup: &Setup<'_>,
+    config: &Arc<ClientConfig>,
+) -> Result<Forebay, BenchError> {
+    let Setup { table, sort_digits, consistent, .. } = *setup;
+    let (mut nodes, silent) = find_nodes(url, config).await?;
+    let seeds = Vec::from_iter(nodes.iter().filter_map(|it| it.shards.get(&0)).copied());
+    let (table, others) = find_or_create(&seeds, config, table, &schema(sort_digits)).await?;
     // Of a cluster, the command line need not name every node.
     for address in others {
         let known = nodes.iter().any(|node| node.shards.values().any(|at| *at == address));
-        if !known && let Ok(node) = describe_node(url, address, reach) {
+        if !known && let Ok(node) = describe_node(url, address, config).await {
             let twice = nodes.iter().any(|other| other.id == node.id);
             nodes.extend((!twice).then_some(node));
         }
@@ -119,24 +128,20 @@ pub(super) fn setup(
     Ok(Forebay { addresses, nodes: nodes.len(), leading: places, facts, route })
 }
 
-/// How a node is reached.
-#[derive(Clone, Copy)]
-struct Reach<'a> {
-    timeout: Duration,
-    tls: Option<&'a ClientTls>,
-}
-
 /// In place of the identity of a node that does not answer.
 const SILENT: [u8; 16] = [0; 16];
 
 /// The nodes at `url`, each once, those that answer first; and how many did not.
-fn find_nodes(url: &TargetUrl, reach: Reach<'_>) -> Result<(Vec<Node>, usize), BenchError> {
+async fn find_nodes(
+    url: &TargetUrl,
+    config: &Arc<ClientConfig>,
+) -> Result<(Vec<Node>, usize), BenchError> {
     let mut nodes: Vec<Node> = Vec::new();
     let mut silent: Vec<Node> = Vec::new();
     let mut failed = None;
     let addresses = url.resolve_all()?;
     for &address in &addresses {
-        match describe_node(url, address, reach) {
+        match describe_node(url, address, config).await {
             Ok(node) if nodes.iter().any(|known| known.id == node.id) => {}
             Ok(node) => nodes.push(node),
             Err(error) if addresses.len() == 1 => return Err(error),
@@ -161,178 +166,28 @@ fn find_nodes(url: &TargetUrl, reach: Reach<'_>) -> Result<(Vec<Node>, usize), B
     }
 }
 
-fn describe_node(
+async fn describe_node(
     url: &TargetUrl,
     address: SocketAddr,
-    reach: Reach<'_>,
+    config: &Arc<ClientConfig>,
 ) -> Result<Node, BenchError> {
-    let mut node = Caller::connect(address, reach)
-        .map_err(|source| BenchError::unreachable(url, address, source))?;
+    let link = ShardLink::new(address, Arc::clone(config));
     let request = DescribeNodeRequest { protocol_version: PROTOCOL_VERSION };
-    node.ask(&request, "to describe itself", |frame| {
-        let reply = frame.message::<ArchivedDescribeNodeReply>()?;
-        let at = |port: u16| SocketAddr::new(address.ip(), port);
-        let shards = reply.shards.iter().map(|it| (it.shard.to_native(), at(it.port.into())));
-        Some(Node { id: reply.node_id, shards: shards.collect() })
-    })
-}
-
-/// The shards 0 of the nodes, one of which leads the system group.
-struct Nodes {
-    /// Each with the time until which it is left alone, because it could not be reached.
-    addresses: Vec<(SocketAddr, Option<Instant>)>,
-    leader: Option<usize>,
-}
-
-impl Nodes {
-    /// The number of the node at `address`, which may be new.
-    fn at(&mut self, address: SocketAddr) -> usize {
-        let known = self.addresses.iter().position(|(known, _)| *known == address);
-        known.unwrap_or_else(|| {
-            self.addresses.push((address, None));
-            self.addresses.len() - 1
-        })
+    let sent = link.send(Kind::DescribeNode, &|out, id| frame::append(out, id, &request)).await;
+    let unreachable = |error| match error {
+        ClientError::Connect { source, .. } => BenchError::unreachable(url, address, source),
+        error => BenchError::unreachable(url, address, std::io::Error::other(error)),
+    };
+    let received = sent.map_err(unreachable)?;
+    if let Ok(error) = received.message::<ArchivedErrorReply<'_>>(Kind::ErrorReply) {
+        let words = format!("{}: {}", code_name(error), &*error.message);
+        return Err(BenchError::Refused { what: "to describe itself", words });
     }
-}
-
-impl Candidates for Nodes {
-    type At = usize;
-
-    fn leader(&mut self) -> Option<usize> {
-        self.leader
-    }
-
-    fn leads(&mut self, at: &usize) {
-        self.leader = Some(*at);
-    }
-
-    fn does_not_lead(&mut self, at: &usize) {
-        self.leader = self.leader.filter(|leader| leader != at);
-    }
-
-    fn count(&mut self) -> usize {
-        self.addresses.len()
-    }
-
-    fn nth(&mut self, number: usize) -> Option<usize> {
-        Some(number)
-    }
-
-    fn state(&mut self, at: &usize) -> State {
-        let rests = self.addresses[*at].1;
-        match rests.map(|until| until.saturating_duration_since(Instant::now())) {
-            Some(rest) if !rest.is_zero() => State::Resting { nanos: rest.as_nanos() as u64 },
-            _ => State::Ready,
-        }
-    }
-}
-
-/// Whoever leads the system group.
-struct System<'a> {
-    nodes: Nodes,
-    /// The connection to the node that was asked last.
-    caller: Option<(usize, Caller)>,
-    /// The code of the error that `ask` has just returned, if a node sent one.
-    code: Option<ErrorCode>,
-    reach: Reach<'a>,
-    began: Instant,
-}
-
-impl System<'_> {
-    fn new(addresses: impl Iterator<Item = SocketAddr>, reach: Reach<'_>) -> System<'_> {
-        let addresses = addresses.map(|address| (address, None)).collect();
-        let nodes = Nodes { addresses, leader: None };
-        System { nodes, caller: None, code: None, reach, began: Instant::now() }
-    }
-
-    fn now(&self) -> Nanos {
-        Nanos(self.began.elapsed().as_nanos() as u64)
-    }
-
-    fn is_late(&self) -> bool {
-        self.began.elapsed() > TABLE_READY
-    }
-
-    /// As [`Caller::ask`], of one node after the other until one answers that leads.
-    fn ask<M, R>(
-        &mut self,
-        request: &M,
-        what: &'static str,
-        read: impl Fn(Frame<'_>) -> Option<R>,
-    ) -> Result<R, BenchError>
-    where
-        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-    {
-        // All that is asked here may be asked twice: a table that is there already is as good as a new one.
-        let kind = routing::Request { writes: false, needs_leader: true, names_partition: false };
-        let deadline = Nanos(TABLE_READY.as_nanos() as u64);
-        let mut attempt = Attempt::new(kind, Policy::default(), deadline, 0);
-        let mut failed = None;
-        self.code = None;
-        let mut step = attempt.next(self.now(), &mut self.nodes);
-        loop {
-            step = match step {
-                Step::Wait { nanos } => {
-                    std::thread::sleep(Duration::from_nanos(nanos));
-                    attempt.next(self.now(), &mut self.nodes)
-                }
-                Step::GiveUp(_) => {
-                    let words = format!("no node responded within {} s", TABLE_READY.as_secs());
-                    return Err(failed.unwrap_or(BenchError::Refused { what, words }));
-                }
-                Step::Send { to, .. } => {
-                    let error = match self.ask_one(to, request, what, &read) {
-                        Err(error) => error,
-                        Ok(answer) => {
-                            attempt.answered(&to, &mut self.nodes);
-                            return Ok(answer);
-                        }
-                    };
-                    let refusal =
-                        self.caller.as_mut().and_then(|(_, caller)| caller.refusal.take());
-                    self.code = refusal.as_ref().map(|it| it.code);
-                    let event = match (&error, refusal) {
-                        (BenchError::Refused { .. }, Some(refusal)) => {
-                            let leader = refusal.leader.map(|leader| self.nodes.at(leader));
-                            let Refusal { code, retry_after_nanos, .. } = refusal;
-                            Event::Refused(Refusal { code, retry_after_nanos, leader })
-                        }
-                        (BenchError::Connection { .. }, _) if self.nodes.count() > 1 => {
-                            self.caller = None;
-                            self.nodes.addresses[to].1 = Some(Instant::now() + TABLE_POLL);
-                            Event::Unreachable
-                        }
-                        _ => return Err(error),
-                    };
-                    failed = Some(error);
-                    let random = RandomState::new().build_hasher().finish();
-                    attempt.failed(to, event, self.now(), random, &mut self.nodes)
-                }
-            }
-        }
-    }
-
-    fn ask_one<M, R>(
-        &mut self,
-        to: usize,
-        request: &M,
-        what: &'static str,
-        read: impl Fn(Frame<'_>) -> Option<R>,
-    ) -> Result<R, BenchError>
-    where
-        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-    {
-        let address = self.nodes.addresses[to].0;
-        let (_, caller) = match self.caller.take().filter(|(at, _)| *at == to) {
-            Some(connected) => self.caller.insert(connected),
-            None => {
-                let caller = Caller::connect(address, self.reach)
-                    .map_err(|source| BenchError::connection(address, source))?;
-                self.caller.insert((to, caller))
-            }
-        };
-        caller.ask(request, what, read)
-    }
+    let reply = received.message::<ArchivedDescribeNodeReply>(Kind::DescribeNodeReply);
+    let reply = reply.map_err(ClientError::Protocol).map_err(unreachable)?;
+    let at = |port: u16| SocketAddr::new(address.ip(), port);
+    let shards = reply.shards.iter().map(|it| (it.shard.to_native(), at(it.port.into())));
+    Ok(Node { id: reply.node_id, shards: shards.collect() })
 }
 
 /// The key of a table whose records' last digits are their sort key.
@@ -341,137 +196,75 @@ fn schema(sort_digits: usize) -> KeySchema {
     if sort_digits == 0 { schema } else { schema.with_sort(SORT, KeyType::S) }
 }
 
-fn find_or_create(
-    system: &mut System<'_>,
+/// The active table, and the addresses of its cluster's nodes.
+async fn find_or_create(
+    seeds: &[SocketAddr],
+    config: &Arc<ClientConfig>,
     name: &str,
     schema: &KeySchema,
 ) -> Result<(TableDescription, Vec<SocketAddr>), BenchError> {
-    let mut created = false;
-    loop {
-        let described =
-            system.ask(&DescribeTableRequest { name }, "to describe the table", read_table);
-        match described {
-            Ok((table, nodes)) if table.status == TableStatus::Active => {
-                if table.schema != *schema {
-                    let sort = schema.sort.as_ref().map_or("no sort key", |_| "sort key `n` (S)");
-                    return Err(BenchError::Usage(format!(
-                        "the key of table {name} is not `{ID}` (S) with {sort}: choose another --table"
-                    )));
-                }
-                return Ok((table, nodes));
+    let refused = |words| BenchError::Refused { what: "to serve the table", words };
+    let client = Client::connect(seeds, ClientConfig::clone(config)).await;
+    let client = client.map_err(|it| refused(it.to_string()))?.with_request_timeout(TABLE_READY);
+    let began = Instant::now();
+    while began.elapsed() < TABLE_READY {
+        let mut table = client.describe_table(name).await;
+        if table.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownTable)) {
+            let created = client.create_table(name, schema.clone()).send().await;
+            table = created.map(|table| TableDescription::clone(&table.description()));
+        }
+        match table {
+            Ok(table) if table.schema != *schema => {
+                let sort = schema.sort.as_ref().map_or("no sort key", |_| "sort key `n` (S)");
+                return Err(BenchError::Usage(format!(
+                    "the key of table {name} is not `{ID}` (S) with {sort}: choose another --table"
+                )));
             }
-            Ok(_) => {}
-            Err(_) if !created && system.code == Some(ErrorCode::UnknownTable) => {
-                created = true;
-                let request = CreateTableRequest {
-                    name,
-                    partition_key: ID,
-                    partition_key_type: b'S',
-                    sort_key: schema.sort.as_ref().map_or("", |_| SORT),
-                    sort_key_type: schema.sort.as_ref().map_or(0, |_| b'S'),
-                    partitions: 0,
-                };
-                match system.ask(&request, "to create the table", |_| Some(())) {
-                    // Another client was faster: its table is as good.
-                    Err(_) if system.code == Some(ErrorCode::TableExists) => {}
-                    other => other?,
+            Ok(table) if table.status == TableStatus::Active => {
+                for seed in seeds {
+                    if let Some(nodes) = list_nodes(*seed, config, name).await {
+                        return Ok((table, nodes));
+                    }
                 }
             }
-            Err(_) if system.code == Some(ErrorCode::TableNotActive) => {}
-            Err(error) => return Err(error),
+            Err(error) if !is_transient(&error) => return Err(refused(error.to_string())),
+            _ => {}
         }
-        if system.is_late() {
-            return Err(BenchError::Refused {
-                what: "to serve the table",
-                words: format!("{name} is not active after {} s", TABLE_READY.as_secs()),
-            });
-        }
-        std::thread::sleep(TABLE_POLL);
+        tokio::time::sleep(TABLE_POLL).await;
     }
+    Err(refused(format!("{name} is not active after {} s", TABLE_READY.as_secs())))
 }
 
-/// The table, and where the cluster's nodes are, if it is one's.
-fn read_table(frame: Frame<'_>) -> Option<(TableDescription, Vec<SocketAddr>)> {
-    let reply = frame.message::<ArchivedTableReply<'_>>()?;
+/// Another client may be creating the same table, and a connection may break while a leader changes.
+fn is_transient(error: &ClientError) -> bool {
+    matches!(error, ClientError::Unknown { .. } | ClientError::Lost(_))
+        || matches!(error.code(), Some(ErrorCode::TableExists | ErrorCode::TableNotActive))
+}
+
+/// The nodes' addresses, which the system group's leader adds to a table's description, and which [`Client`] does not
+/// expose. None if `seed` neither leads that group nor knows its leader.
+async fn list_nodes(
+    seed: SocketAddr,
+    config: &Arc<ClientConfig>,
+    name: &str,
+) -> Option<Vec<SocketAddr>> {
+    let describe = async |at| {
+        let (link, request) =
+            (ShardLink::new(at, Arc::clone(config)), DescribeTableRequest { name });
+        link.send(Kind::DescribeTable, &|out, id| frame::append(out, id, &request)).await.ok()
+    };
+    let mut received = describe(seed).await?;
+    if let Ok(redirect) = received.message::<ArchivedNotLeaderReply>(Kind::NotLeaderReply) {
+        received = describe(redirect.leader(seed.ip())?).await?;
+    }
+    let reply = received.message::<ArchivedTableReply<'_>>(Kind::TableReply).ok()?;
     let item = ItemRef::validate(&reply.description).ok()?;
-    let mut nodes = Vec::new();
-    if let Some(ValueRef::L(list)) = item.as_map().get(NODES_ATTRIBUTE) {
-        nodes.extend(list.iter().filter_map(|value| match value {
-            ValueRef::S(text) => text.parse::<SocketAddr>().ok(),
-            _ => None,
-        }));
-    }
-    Some((TableDescription::from_item(item).ok()?, nodes))
-}
-
-/// One question at a time over a blocking socket, for setup.
-struct Caller {
-    stream: Box<dyn Stream>,
-    address: SocketAddr,
-    out: SendBuf,
-    /// What the last answer was, if it was none.
-    refusal: Option<Refusal<SocketAddr>>,
-}
-
-impl Caller {
-    fn connect(address: SocketAddr, reach: Reach<'_>) -> std::io::Result<Caller> {
-        let stream = dial(address, reach.timeout)?;
-        let stream: Box<dyn Stream> = match reach.tls {
-            Some(tls) => Box::new(tls.wrap(stream)?),
-            None => Box::new(stream),
-        };
-        Ok(Caller { stream, address, out: SendBuf::new(), refusal: None })
-    }
-
-    /// Sends `request` and reads its reply with `read`. An error reply becomes
-    /// [`BenchError::Refused`], its words beginning with the code's name.
-    fn ask<M, R>(
-        &mut self,
-        request: &M,
-        what: &'static str,
-        read: impl FnOnce(Frame<'_>) -> Option<R>,
-    ) -> Result<R, BenchError>
-    where
-        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-    {
-        self.out.clear();
-        frame::append(&mut self.out, 1, request);
-        let failed = |source| BenchError::connection(self.address, source);
-        self.stream.write_all(&self.out).map_err(failed)?;
-        let mut got = SendBuf::new();
-        let mut piece = [0; 4096];
-        loop {
-            let damaged = |what| BenchError::Protocol(ProtocolError::Damaged { what });
-            if let Some(frame) = frame::split(&got).map_err(|error| damaged(error.name()))? {
-                if frame.kind == Kind::ErrorReply as u16 {
-                    let reply =
-                        frame.message::<ArchivedErrorReply<'_>>().ok_or(damaged("error reply"))?;
-                    let words = format!("{}: {}", code_name(reply), &*reply.message);
-                    let code = ErrorCode::from_wire(reply.code.to_native());
-                    let wish = reply.retry_after_micros.to_native();
-                    self.refusal = code.map(|code| refusal(code, wish, None));
-                    return Err(BenchError::Refused { what, words });
-                }
-                if frame.kind == Kind::NotLeaderReply as u16 {
-                    let reply = frame.message::<ArchivedNotLeaderReply>();
-                    let reply = reply.ok_or(damaged("leader's address"))?;
-                    let (wish, leader) =
-                        (reply.retry_after_micros.to_native(), reply.leader(self.address.ip()));
-                    self.refusal = Some(refusal(ErrorCode::NotLeader, wish, leader));
-                    let knows = match leader {
-                        Some(leader) => format!("{leader} leads"),
-                        None => "it knows no leader".to_owned(),
-                    };
-                    let words = format!("{}: {knows}", ErrorCode::NotLeader.name());
-                    return Err(BenchError::Refused { what, words });
-                }
-                return read(frame).ok_or(damaged("reply"));
-            }
-            let count = self.stream.read(&mut piece).map_err(failed)?;
-            if count == 0 || got.len() > FRAME_BYTES_MAX {
-                return Err(failed(std::io::ErrorKind::UnexpectedEof.into()));
-            }
-            got.extend_from_slice(&piece[..count]);
-        }
-    }
+    let Some(ValueRef::L(list)) = item.as_map().get(NODES_ATTRIBUTE) else {
+        return Some(Vec::new());
+    };
+    let addresses = list.iter().filter_map(|value| match value {
+        ValueRef::S(text) => text.parse().ok(),
+        _ => None,
+    });
+    Some(addresses.collect())
 }
