@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::amount::{count, seconds};
 use crate::error::BenchError;
-use crate::fleet::{Member, Place, Store, process};
-use crate::runner;
+use crate::fleet::{Member, Place, Store};
+use crate::runner::Runner;
 use crate::transfers::percentiles;
 
 const TABLE: &str = "replication";
@@ -50,9 +50,8 @@ pub(crate) struct ReplicationArgs {
 
 /// `forebay-bench replication`.
 pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
-    process::end_all_on_interrupt()?;
     let io = |what| move |source| BenchError::Io { what, source };
-    let runtime = runner::runtime(0)?;
+    let runner = Runner::start(0, None)?;
     let place = Place::at(&args.data_dir, None).with(["--no-pin"]);
     let members = [
         Member::start(&Store::Forebay, NAMES[0], &place)?,
@@ -65,10 +64,10 @@ pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
             .and_then(|it| relay.forward(it, node, [1 - at, at]))
             .map_err(io("starting a relay"))?;
     }
-    let verdict = runtime.block_on(async {
-        let mut bench = Bench::prepare(nodes).await?;
-        bench.measure(args, &relay).await?;
-        bench.verify().await
+    let verdict = runner.block_on(async {
+        let mut table = GlobalTable::prepare(nodes).await?;
+        table.measure(args, &relay).await?;
+        table.verify().await
     });
     let verdict = verdict
         .map_err(|error| BenchError::NotInTime { what: "measuring", words: error.to_string() })?;
@@ -81,7 +80,7 @@ fn relayed(node: SocketAddr) -> SocketAddr {
 }
 
 #[derive(Clone)]
-struct Bench {
+struct GlobalTable {
     near: Table,
     far: Table,
     /// The link's current delay.
@@ -89,8 +88,8 @@ struct Bench {
     last_key: Arc<AtomicU64>,
 }
 
-impl Bench {
-    async fn prepare(nodes: [SocketAddr; 2]) -> Result<Bench, ClientError> {
+impl GlobalTable {
+    async fn prepare(nodes: [SocketAddr; 2]) -> Result<GlobalTable, ClientError> {
         let mut clients = Vec::new();
         for at in [0, 1] {
             let client = Client::connect(nodes[at], ClientConfig::default()).await?;
@@ -110,7 +109,7 @@ impl Bench {
         while !near.replicas().await?.iter().all(|it| it.is_ready) {
             sleep(PROBE_INTERVAL).await;
         }
-        Ok(Bench {
+        Ok(GlobalTable {
             near,
             far: clients[1].table(TABLE).await?,
             delay: Duration::ZERO,
@@ -128,7 +127,7 @@ impl Bench {
     async fn load(&self, duration: Duration, per_second: f64) -> Result<u64, ClientError> {
         let (began, mut writers) = (Instant::now(), JoinSet::new());
         for writer in 0..WRITERS {
-            let bench = self.clone();
+            let table = self.clone();
             writers.spawn(async move {
                 let mut count = 0_u32;
                 while began.elapsed() < duration {
@@ -137,7 +136,7 @@ impl Bench {
                     if due > Instant::now() {
                         sleep_until(due).await;
                     }
-                    bench.put().await?;
+                    table.put().await?;
                     count += 1;
                 }
                 Ok(u64::from(count))

@@ -88,7 +88,7 @@ impl BenchArgs {
     }
 
     /// `--core N`, or nothing.
-    fn pin(&self) -> String {
+    pub(crate) fn pin(&self) -> String {
         self.client().map(|core| format!(" --core {core}")).unwrap_or_default()
     }
 

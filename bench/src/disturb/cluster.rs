@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use forebay_launcher::metrics::total;
 use forebay_launcher::process::none_has_died;
@@ -19,11 +18,10 @@ use crate::fleet::ports::free_address;
 use crate::generator::Plan;
 use crate::protocols::{Setup, Target, TargetUrl, dynamodb};
 use crate::run::loading::{LoadJob, load_told};
-use crate::runner::foreground::Marks;
+use crate::runner::Runner;
 use crate::runner::observe::poll;
-use crate::runner::production::{CREATE_TABLE, VALUE_BYTES, create_index, quiet};
+use crate::runner::production::{CREATE_TABLE, VALUE_BYTES, create_index, quiet, running_job};
 use crate::sys;
-use crate::workload::Sizes;
 
 /// The nodes that hold the data at first. A rebuild adds one.
 pub(super) const NODES: usize = 3;
@@ -35,28 +33,24 @@ const SETTLE_MAX: Duration = Duration::from_secs(1800);
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// An index with less lag has caught up.
 const CAUGHT_UP_MILLIS: f64 = 500.0;
-/// A long step is announced again this often.
-const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 
-/// A running cluster, and the windows that have been measured on it.
-pub(super) struct Bench<'a> {
+/// A running cluster with an archive and the DynamoDB API.
+pub(super) struct Subject<'a> {
     pub(super) args: &'a DisturbArgs,
     pub(super) cluster: Cluster,
-    /// By name. None is the time between two windows.
-    pub(super) windows: Marks<Option<&'static str>>,
+    pub(super) runner: &'a Runner,
     /// Of each node.
     pub(super) cache_bytes: f64,
     api: SocketAddr,
-    began: Instant,
-    /// To the thread that repeats the current step; None suspends it.
-    steps: Sender<Option<String>>,
 }
 
-impl Bench<'_> {
+impl Subject<'_> {
     /// Starts the nodes, and creates the tables.
-    pub(super) fn start(args: &DisturbArgs) -> Result<Bench<'_>, BenchError> {
-        let began = Instant::now();
-        say(began, "starting the nodes");
+    pub(super) fn start<'a>(
+        args: &'a DisturbArgs,
+        runner: &'a Runner,
+    ) -> Result<Subject<'a>, BenchError> {
+        runner.log("starting the nodes");
         let api = free_address()?;
         // The spare joins only for the rebuild, so that the other phases do not depend on that choice.
         let spares = usize::from(args.runs(Phase::Rebuild));
@@ -76,12 +70,11 @@ impl Bench<'_> {
         cluster.client(CREATE_TABLE)?;
         cluster.client(&CREATE_TABLE.replace(TABLE, OTHER_TABLE))?;
         let cache_bytes = quiet(&cluster)?.shard("cache_capacity_bytes");
-        let (windows, steps) = (Marks::new(), repeat_long_steps(began));
-        Ok(Bench { args, cluster, windows, cache_bytes, api, began, steps })
+        Ok(Subject { args, cluster, runner, cache_bytes, api })
     }
 
     /// Fills both tables, and adds the indexes. Returns their targets, and the first table's Puts per second.
-    pub(super) async fn load<T: Target>(
+    pub(super) fn load<T: Target>(
         &self,
         connect: Connect<T>,
     ) -> Result<([Arc<T>; 2], f64), BenchError> {
@@ -89,10 +82,10 @@ impl Bench<'_> {
         let (disturbed, rate) = self.fill(connect, disturbed)?;
         let (other, _) = self.fill(connect, other)?;
         for field in 1..=self.args.indexes {
-            self.say(&format!("backfilling index {field} of {}", self.args.indexes));
+            self.runner.step(&format!("backfilling index {field} of {}", self.args.indexes));
             self.cluster.client(&create_index(field))?;
         }
-        self.settle().await?;
+        self.settle()?;
         Ok(([disturbed, other], rate))
     }
 
@@ -108,30 +101,19 @@ impl Bench<'_> {
         let ca_pem = crate::args::TrustArgs { ca_file }.read()?;
         let setup = Setup { ca_pem: ca_pem.as_deref().map(str::as_bytes), ..Setup::plain(table) };
         let target = Arc::new(connect(&url, &setup)?);
-        let job = LoadJob {
-            plan: Plan::plain(LOAD_CONNECTIONS, 1),
-            records,
-            sizes: Sizes::Fixed(VALUE_BYTES as usize),
-            seed: 1,
-            proofs: None,
-            sequence: None,
-        };
+        let job = LoadJob::plain(Plan::plain(LOAD_CONNECTIONS, 1), records, VALUE_BYTES);
         // The load shows its own progress.
-        let _ = self.steps.send(None);
-        say(self.began, &format!("loading {records} items into {table}"));
+        self.runner.log(&format!("loading {records} items into {table}"));
         let seconds = load_told(&target, &job)?;
         Ok((target, records as f64 / seconds))
     }
 
     /// Waits until no job runs, the indexes have caught up, and the pages of deleted data are free.
-    pub(super) async fn settle(&self) -> Result<(), BenchError> {
-        self.say("waiting until the cluster is idle");
-        let list_jobs = format!("jobs {} --json", self.cluster.natives()[0]);
+    pub(super) fn settle(&self) -> Result<(), BenchError> {
+        self.runner.step("waiting until the cluster is idle");
         self.wait_for("waiting until the cluster is idle", || {
-            let listed = self.cluster.with_certificates(&list_jobs)?;
-            let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
-            if let Some(job) = listed["jobs"].get(0) {
-                return Ok(Some(format!("a job still runs: {job}")));
+            if let Some(job) = running_job(&self.cluster)? {
+                return Ok(Some(job));
             }
             Ok(match self.index_lag_millis() {
                 Some(lag) if lag < CAUGHT_UP_MILLIS => self.pages_to_free()?,
@@ -139,7 +121,6 @@ impl Bench<'_> {
                 None => Some("no node serves its metrics".to_owned()),
             })
         })
-        .await
     }
 
     /// Describes the deleted data whose pages the nodes have yet to free, if there is any.
@@ -149,13 +130,12 @@ impl Bench<'_> {
     }
 
     /// Polls until `obstacle` finds none.
-    pub(super) async fn wait_for(
+    pub(super) fn wait_for(
         &self,
         what: &'static str,
         obstacle: impl Fn() -> Result<Option<String>, BenchError>,
     ) -> Result<(), BenchError> {
-        let check = async || Ok(obstacle()?.map_or(Ok(()), Err));
-        poll(what, Instant::now() + SETTLE_MAX, POLL_PAUSE, check).await
+        poll(what, SETTLE_MAX, POLL_PAUSE, || Ok(obstacle()?.map_or(Ok(()), Err)))
     }
 
     /// The highest index lag among the nodes; None if no node responds.
@@ -173,12 +153,6 @@ impl Bench<'_> {
         }
     }
 
-    /// Announces a step.
-    pub(super) fn say(&self, step: &str) {
-        say(self.began, step);
-        let _ = self.steps.send(Some(step.to_owned()));
-    }
-
     /// The error for a failed step, whose evidence is kept. A node's death explains more than what it caused.
     pub(super) fn failed(&self, step: &str, error: BenchError) -> BenchError {
         let words = match none_has_died().map_or_else(BenchError::from, |()| error) {
@@ -189,27 +163,4 @@ impl Bench<'_> {
         };
         BenchError::StepFailed { step: step.to_owned(), words, dir: self.cluster.keep().to_owned() }
     }
-}
-
-fn say(began: Instant, words: &str) {
-    eprintln!("{:>6.1} s  {words}", began.elapsed().as_secs_f64());
-}
-
-/// Starts a thread that repeats the latest step while it lasts, because most steps block in a silent command.
-fn repeat_long_steps(began: Instant) -> Sender<Option<String>> {
-    let (sender, steps) = channel::<Option<String>>();
-    std::thread::spawn(move || {
-        let mut current = None;
-        loop {
-            match (steps.recv_timeout(PROGRESS_EVERY), &current) {
-                (Ok(step), _) => current = step,
-                (Err(RecvTimeoutError::Timeout), Some(step)) => {
-                    say(began, &format!("  still {step}"))
-                }
-                (Err(RecvTimeoutError::Timeout), None) => {}
-                (Err(RecvTimeoutError::Disconnected), _) => return,
-            }
-        }
-    });
-    sender
 }

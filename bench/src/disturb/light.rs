@@ -10,13 +10,13 @@ use forebay_core::time::Nanos;
 use serde::Serialize;
 
 use super::DisturbArgs;
-use super::bench::Bench;
+use super::cluster::Subject;
 use crate::error::BenchError;
-use crate::generator::{Interval, Plan};
+use crate::generator::Plan;
 use crate::protocols::Target;
 use crate::report::raw::RawLogs;
 use crate::report::{IntervalRow, LatencySummary, build};
-use crate::runner::foreground::{Foreground, Marks, Tally, Traffic};
+use crate::runner::foreground::{Foreground, Recording, Traffic};
 use crate::runner::production::VALUE_BYTES;
 use crate::workload::{Mix, OpKind, Shape, Sizes};
 
@@ -27,8 +27,6 @@ const KINDS: [OpKind; 2] = [OpKind::Put, OpKind::Get];
 const CONNECTIONS: u32 = 32;
 /// The load's seed is 1. With the same seed, a Put could leave the index as it is.
 const FIRST_SEED: u64 = 2;
-/// What the timeline and the raw logs call the time outside all windows.
-const BETWEEN: &str = "between";
 
 /// One kind of operation on one table.
 #[derive(Clone, Debug, Serialize)]
@@ -43,7 +41,7 @@ pub(super) struct Series {
 }
 
 /// The running loops.
-pub(super) struct Light(Vec<(&'static str, OpKind, Foreground<Recording>)>);
+pub(super) struct Light(Vec<(&'static str, OpKind, Foreground)>);
 
 /// The raw logs of each loop, in the order of [`Light::begin`]; none without `--report`.
 pub(super) fn create_logs(args: &DisturbArgs) -> Result<Vec<RawLogs>, BenchError> {
@@ -57,13 +55,13 @@ pub(super) fn create_logs(args: &DisturbArgs) -> Result<Vec<RawLogs>, BenchError
 impl Light {
     /// Starts the loops. The timeline counts from `began`.
     pub(super) fn begin<T: Target>(
-        bench: &Bench<'_>,
+        subject: &Subject<'_>,
         targets: &[Arc<T>; 2],
         logs: Vec<RawLogs>,
         began: Nanos,
     ) -> Light {
-        let (mut logs, mut loops, rate) = (logs.into_iter(), Vec::new(), bench.args.rate);
-        for ((table, records), target) in bench.args.loaded_tables().into_iter().zip(targets) {
+        let (mut logs, mut loops, rate) = (logs.into_iter(), Vec::new(), subject.args.rate);
+        for ((table, records), target) in subject.args.loaded_tables().into_iter().zip(targets) {
             for kind in KINDS {
                 let plan = Plan {
                     interval_millis: INTERVAL.as_millis() as u64,
@@ -73,20 +71,11 @@ impl Light {
                 };
                 let sizes = Sizes::Fixed(VALUE_BYTES as usize);
                 let shape = Shape { mix: Mix::of(&[(kind, 100)]), ..Shape::of(sizes) };
-                let recording = Recording {
-                    marks: bench.windows.clone(),
-                    began,
-                    rate,
-                    totals: BTreeMap::new(),
-                    rows: Vec::new(),
-                    log: logs.next(),
-                };
-                let traffic = Traffic { plan, rate, shape, records };
-                loops.push((
-                    table,
-                    kind,
-                    Foreground::begin(Arc::clone(target), traffic, recording),
-                ));
+                let (traffic, windows) =
+                    (Traffic { plan, rate, shape, records }, subject.runner.windows.clone());
+                let running =
+                    Foreground::begin(Arc::clone(target), traffic, windows, began, logs.next());
+                loops.push((table, kind, running));
             }
         }
         Light(loops)
@@ -95,12 +84,7 @@ impl Light {
     /// Ends the loops, and completes their raw logs.
     pub(super) fn end(self) -> Result<Vec<Series>, BenchError> {
         let ended = self.0.into_iter().map(|(table, kind, running)| {
-            let (Recording { totals, rows, log, .. }, first_error) = running.end()?;
-            if let Some(log) = log {
-                let mut all = Interval::nothing();
-                totals.values().for_each(|total| all.add(total));
-                log.finish(&all)?;
-            }
+            let Recording { totals, rows, first_error, .. } = running.end()?;
             let windows = totals.iter().map(|(window, total)| {
                 (
                     *window,
@@ -111,46 +95,5 @@ impl Light {
             Ok(Series { table, operation, first_error, windows, intervals: rows })
         });
         ended.collect()
-    }
-}
-
-/// One loop's intervals so far.
-struct Recording {
-    marks: Marks<Option<&'static str>>,
-    began: Nanos,
-    rate: u64,
-    totals: BTreeMap<&'static str, Interval>,
-    rows: Vec<IntervalRow>,
-    log: Option<RawLogs>,
-}
-
-impl Tally for Recording {
-    fn add(&mut self, from: Nanos, interval: &Interval) {
-        let end = from + INTERVAL.as_nanos() as u64;
-        let window = self.marks.at(end).flatten();
-        let name = window.unwrap_or(BETWEEN);
-        self.totals.entry(name).or_insert_with(Interval::nothing).add(interval);
-        let latencies = interval.latencies.iter().flatten().next().expect("a loop has one kind");
-        let LatencySummary { p50_us, p99_us, p999_us, max_us, .. } = LatencySummary::of(latencies);
-        let row = IntervalRow {
-            index: self.rows.len() as u64,
-            t_s: end.since(self.began) as f64 / 1e9,
-            seconds: INTERVAL.as_secs_f64(),
-            phase: name.to_owned(),
-            is_measured: window.is_some(),
-            offered: self.rate as f64 * INTERVAL.as_secs_f64(),
-            ops: interval.successes(),
-            p50_us,
-            p99_us,
-            p999_us,
-            max_us,
-            errors: interval.counters.errors_before_end(),
-            late_starts: interval.counters.late_starts,
-            draining: false,
-        };
-        if let Some(log) = &mut self.log {
-            log.interval(from, &row, interval);
-        }
-        self.rows.push(row);
     }
 }

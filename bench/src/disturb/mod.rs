@@ -13,14 +13,14 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `bench` | starts and loads the cluster, waits until it is idle, and shows progress |
+//! | `cluster` | starts and loads the cluster, and waits until it is idle |
 //! | `phases` | the disturbances |
 //! | `light` | the light client |
 //! | `heavy`, `overload` | the client that overloads the table; the search for the peak, and the overload's results |
 //! | `pauses` | the machine's own pauses |
 //! | `report`, `page` | the results as text, JSON and HTML |
 
-mod bench;
+mod cluster;
 mod heavy;
 mod light;
 mod overload;
@@ -40,12 +40,13 @@ use forebay_net::ring;
 
 use crate::amount::{count, count32, factor, mib, seconds};
 use crate::error::BenchError;
-use crate::fleet::{self, process::end_all_on_interrupt};
+use crate::fleet;
 use crate::protocols::dynamodb::DynamoDb;
 use crate::protocols::{Setup, Target, TargetUrl, tls};
 use crate::report::json::write_text;
-use crate::{runner, sys};
-use bench::Bench;
+use crate::runner::Runner;
+use crate::sys;
+use cluster::Subject;
 use light::Light;
 use pauses::Sleeper;
 use phases::Phase;
@@ -126,7 +127,6 @@ impl DisturbArgs {
 
 /// `forebay-bench disturb`.
 pub(crate) fn disturb(args: &DisturbArgs) -> Result<(), BenchError> {
-    end_all_on_interrupt()?;
     // Before the nodes start, so that they inherit the limit.
     sys::raise_open_files();
     match args.tls {
@@ -144,53 +144,51 @@ fn measure<T: Target<Codec: Send>>(
 ) -> Result<(), BenchError> {
     // An unusable --report directory fails the command now, and not after the load.
     let logs = light::create_logs(args)?;
-    let runtime = runner::runtime(2)?;
-    let bench = Bench::start(args)?;
-    let mut results = Results::of(&bench)?;
-    let prepared = runtime.block_on(prepare(&bench, connect, &mut results));
-    let targets = prepared.map_err(|error| bench.failed("the preparation", error))?;
+    let runner = Runner::start(2, args.report.as_deref())?;
+    let subject = Subject::start(args, &runner)?;
+    let mut results = Results::of(&subject)?;
+    let prepared = runner.block_on(prepare(&subject, connect, &mut results));
+    let targets = prepared.map_err(|error| subject.failed("the preparation", error))?;
 
     let began = ring::now();
     let sleeper = Sleeper::begin();
-    let light = Light::begin(&bench, &targets, logs, began);
+    let light = Light::begin(&subject, &targets, logs, began);
     std::thread::sleep(WARM_UP);
-    let ended = runtime.block_on(run_phases(&bench, &targets[0], &mut results));
-    let spans = bench.windows.spans(ring::now());
+    let ended = runner.block_on(run_phases(&subject, &targets[0], &mut results));
+    let spans = runner.windows.spans(ring::now());
     results.complete(began, &spans, light.end()?, sleeper.end());
 
     // What was measured before an error is worth seeing.
-    let text = results.markdown();
-    println!("{text}");
     if let Some(dir) = &args.report {
         write_text(dir, "disturb.html", &page::render(&results))?;
     }
-    runner::publish(args.report.as_deref(), "disturb", &text, &results)?;
+    runner.report("disturb", &results.markdown(), &results)?;
     ended
 }
 
 /// Loads the tables, and finds the peak if the run needs it. Returns the tables' targets.
 async fn prepare<T: Target<Codec: Send>>(
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     connect: Connect<T>,
     results: &mut Results,
 ) -> Result<[Arc<T>; 2], BenchError> {
-    let (targets, load_rate) = bench.load(connect).await?;
-    if bench.args.runs(Phase::Overload) && bench.args.peak.is_none() {
+    let (targets, load_rate) = subject.load(connect)?;
+    if subject.args.runs(Phase::Overload) && subject.args.peak.is_none() {
         // The load had no index to maintain, and each costs at least as much as the table.
-        let guess = load_rate / f64::from(2 * bench.args.indexes);
-        results.peak_trials = overload::find_peak(bench, &targets[0], guess).await?;
+        let guess = load_rate / f64::from(2 * subject.args.indexes);
+        results.peak_trials = overload::find_peak(subject, &targets[0], guess).await?;
     }
     Ok(targets)
 }
 
 async fn run_phases<T: Target<Codec: Send>>(
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     target: &Arc<T>,
     results: &mut Results,
 ) -> Result<(), BenchError> {
-    for &phase in Phase::value_variants().iter().filter(|phase| bench.args.runs(**phase)) {
-        let ran = phases::run(phase, bench, target, results).await;
-        ran.map_err(|error| bench.failed(&format!("the phase {}", phase.name()), error))?;
+    for &phase in Phase::value_variants().iter().filter(|phase| subject.args.runs(**phase)) {
+        let ran = phases::run(phase, subject, target, results).await;
+        ran.map_err(|error| subject.failed(&format!("the phase {}", phase.name()), error))?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use forebay_core::time::Nanos;
 use forebay_net::ring;
 use serde::Serialize;
 
-use super::bench::Bench;
+use super::cluster::Subject;
 use super::heavy::{Attempts, Heavy, Log, Second};
 use super::phases::Phase;
 use crate::compare::statistics::{Spread, quotient};
@@ -53,18 +53,20 @@ pub(super) struct Trial {
 
 /// Tries rates, starting at `guess`, until [`peak`] has a result.
 pub(super) async fn find_peak<T: Target<Codec: Send>>(
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     target: &Arc<T>,
     guess: f64,
 ) -> Result<Vec<Trial>, BenchError> {
     let (mut trials, mut next) = (Vec::new(), Some((guess as u64).max(1)));
     while let Some(rate) = next {
-        bench.say(&format!("searching for the peak, at {rate} Puts/s"));
-        let run = offer(bench, target, &[(None, rate, bench.args.duration_s)]).await?;
+        subject.runner.step(&format!("searching for the peak, at {rate} Puts/s"));
+        let run = offer(subject, target, &[(None, rate, subject.args.duration_s)]).await?;
         let holds = holds(&run.log.seconds, &run.lags_millis);
-        bench.say(&format!("{rate} Puts/s {}", if holds { "hold" } else { "do not hold" }));
+        subject
+            .runner
+            .step(&format!("{rate} Puts/s {}", if holds { "hold" } else { "do not hold" }));
         trials.push(Trial { rate, holds });
-        bench.settle().await?;
+        subject.settle()?;
         next = next_rate(&trials);
     }
     let words = format!("none of {} rates held; use an idle machine, or give --peak", trials.len());
@@ -154,7 +156,7 @@ pub(super) struct Cores {
 }
 
 impl Cores {
-    /// Between two results of [`Bench::cpu_seconds`].
+    /// Between two results of [`Subject::cpu_seconds`].
     pub(super) fn between(before: CpuSeconds, after: CpuSeconds, seconds: f64) -> Cores {
         let clients = (after.clients - before.clients) / seconds;
         let routers = (after.routers - before.routers) / seconds;
@@ -181,18 +183,18 @@ pub(super) struct SecondRow {
 
 /// Measures the base load, the overload and the recovery.
 pub(super) async fn run<T: Target<Codec: Send>>(
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     target: &Arc<T>,
     peak: u64,
 ) -> Result<Overload, BenchError> {
-    let args = bench.args;
+    let args = subject.args;
     let [base, high] = [BASE_SHARE, args.times_peak].map(|it| (peak as f64 * it).ceil() as u64);
     let stages = [
         (Some("base load"), base, args.duration_s),
         (Some(Phase::Overload.name()), high, args.overload_duration_s),
         (Some("recovery"), base, args.overload_duration_s),
     ];
-    let run = offer(bench, target, &stages).await?;
+    let run = offer(subject, target, &stages).await?;
     let from = args.duration_s as usize;
     Ok(Overload::of(run, peak, high, from..from + args.overload_duration_s as usize))
 }
@@ -273,37 +275,37 @@ pub(super) struct Run {
 
 /// Runs the heavy client through stages without a gap. A stage is a window's name, a rate, and its seconds.
 async fn offer<T: Target<Codec: Send>>(
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     target: &Arc<T>,
     stages: &[(Option<&'static str>, u64, u64)],
 ) -> Result<Run, BenchError> {
-    let client = Heavy::connect(target, bench.args.records, bench.args.connections).await?;
+    let client = Heavy::connect(target, subject.args.records, subject.args.connections).await?;
     let (began, mut lags_millis) = (ring::now(), Vec::new());
     // The windows are marked ahead, because an overloaded node can delay this task's polls for seconds.
     let mut from = began;
     for &(window, _, seconds) in stages {
-        bench.windows.mark_at(window, from);
+        subject.runner.windows.mark_at(window, from);
         from = from + seconds * Nanos::PER_SECOND;
     }
-    bench.windows.mark_at(None, from);
+    subject.runner.windows.mark_at(None, from);
     let rates = stages.iter().map(|&(_, rate, seconds)| (rate, seconds));
     let calls = tokio::spawn(Arc::clone(&client).offer(rates.collect()));
     let mut cores = Cores::default();
     for &(window, rate, seconds) in stages {
-        let (stage_began, cpu_before) = (Instant::now(), bench.cpu_seconds());
+        let (stage_began, cpu_before) = (Instant::now(), subject.cpu_seconds());
         if let Some(window) = window {
-            bench.say(&format!("measuring {window}, at {rate} Puts/s"));
+            subject.runner.step(&format!("measuring {window}, at {rate} Puts/s"));
         }
         for _ in 0..seconds {
             let due = client.began + Duration::from_secs(lags_millis.len() as u64 + 1);
             tokio::time::sleep_until(due.into()).await;
             let is_missed = due.elapsed() > Duration::from_secs(1);
-            lags_millis.push(if is_missed { None } else { bench.index_lag_millis() });
+            lags_millis.push(if is_missed { None } else { subject.index_lag_millis() });
         }
         if window == Some(Phase::Overload.name()) {
             cores = Cores::between(
                 cpu_before,
-                bench.cpu_seconds(),
+                subject.cpu_seconds(),
                 stage_began.elapsed().as_secs_f64(),
             );
         }

@@ -4,10 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_net::client::Client;
 use tokio::task::JoinSet;
 
-use super::bench::{BUCKET, Bench, NODES};
+use super::cluster::{BUCKET, NODES, Subject};
 use super::report::Results;
 use super::{TABLE, light, overload};
 use crate::compare::statistics::quotient;
@@ -26,7 +25,6 @@ const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(40);
 const MEASURED_TABLES: u32 = 50;
 /// The tables that its preparation creates at once.
 const CREATIONS_IN_FLIGHT: usize = 16;
-const CREATION_ATTEMPTS_MAX: u32 = 10;
 
 /// A phase of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
@@ -78,31 +76,31 @@ impl Phase {
 /// Prepares a phase, measures it, and leaves the cluster idle.
 pub(super) async fn run<T: Target<Codec: Send>>(
     phase: Phase,
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     target: &Arc<T>,
     results: &mut Results,
 ) -> Result<(), BenchError> {
-    let (args, cluster) = (bench.args, &bench.cluster);
+    let (args, cluster) = (subject.args, &subject.cluster);
     let natives = Vec::from_iter(cluster.natives().iter().map(ToString::to_string));
     let command = |words: String| cluster.client(&words).map(drop);
     // The new table's own jobs, such as its first copy into the archive, continue after the command.
-    let restore = async || {
+    let restore = || {
         command(format!("restore {TABLE} --to {RESTORED} --time now"))?;
-        bench.settle().await
+        subject.settle()
     };
-    let mut window = Window { phase, bench, results };
+    let mut window = Window { phase, subject, results };
     match phase {
         Phase::Calm => {
-            bench.say("measuring calm");
-            bench.windows.mark(Some(phase.name()));
+            subject.runner.step("measuring calm");
+            subject.runner.windows.begin(phase.name());
             tokio::time::sleep(Duration::from_secs(args.duration_s)).await;
-            bench.windows.mark(None);
+            subject.runner.windows.end();
             return Ok(());
         }
         Phase::Overload => {
             let peak = args.peak.or(overload::peak(&results.peak_trials));
             let peak = peak.expect("the peak was given or found");
-            results.overload = Some(overload::run(bench, target, peak).await?);
+            results.overload = Some(overload::run(subject, target, peak).await?);
         }
         Phase::Backfill => {
             let field = args.indexes + 1;
@@ -117,7 +115,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             let export = format!("export {TABLE} s3://{BUCKET}/{TABLE}");
             window.measure(async { command(export) }).await?;
         }
-        Phase::Restore => window.measure(restore()).await?,
+        Phase::Restore => window.measure(async { restore() }).await?,
         Phase::Rebuild => {
             // The first node stays, because it serves the API.
             let rebuild = async {
@@ -132,8 +130,8 @@ pub(super) async fn run<T: Target<Codec: Send>>(
         }
         Phase::Deletion => {
             if !args.runs(Phase::Restore) {
-                bench.say("restoring a table to delete");
-                restore().await?;
+                subject.runner.step("restoring a table to delete");
+                restore()?;
             }
             let delete = async {
                 command(format!("tables delete {RESTORED} --yes"))?;
@@ -147,18 +145,18 @@ pub(super) async fn run<T: Target<Codec: Send>>(
                     if is_unlisted && began.elapsed() < CHECKPOINT_WAIT_MAX {
                         return Ok(Some("a node has not checkpointed".to_owned()));
                     }
-                    bench.pages_to_free()
+                    subject.pages_to_free()
                 };
-                bench.wait_for("waiting for the deletion", obstacle).await
+                subject.wait_for("waiting for the deletion", obstacle)
             };
             window.measure(delete).await?;
         }
         Phase::ManyTables => {
-            bench.say(&format!("creating {} tables", args.tables));
-            create_tables(bench, 0..args.tables, CREATIONS_IN_FLIGHT).await?;
-            bench.settle().await?;
+            subject.runner.step(&format!("creating {} tables", args.tables));
+            create_tables(subject, 0..args.tables, CREATIONS_IN_FLIGHT).await?;
+            subject.settle()?;
             let more = args.tables..args.tables + MEASURED_TABLES;
-            window.measure(create_tables(bench, more, 1)).await?;
+            window.measure(create_tables(subject, more, 1)).await?;
         }
         Phase::NodeDeath => {
             // The node with the most groups may lead none that the light client uses.
@@ -172,7 +170,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
                 received.iter().zip(cluster.pids()).skip(1).max().expect("three nodes run");
             let share = quotient(*requests as f64, received.iter().sum::<u64>() as f64);
             window.results.killed_node_share = Some(share);
-            bench.say(&format!(
+            subject.runner.step(&format!(
                 "killing a node that receives {:.0} % of the requests",
                 100.0 * share
             ));
@@ -185,13 +183,13 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             return window.measure(death).await;
         }
     }
-    bench.settle().await
+    subject.settle()
 }
 
 /// The measured part of a phase.
 struct Window<'a> {
     phase: Phase,
-    bench: &'a Bench<'a>,
+    subject: &'a Subject<'a>,
     results: &'a mut Results,
 }
 
@@ -200,49 +198,38 @@ impl Window<'_> {
         &mut self,
         disturbance: impl Future<Output = Result<(), BenchError>>,
     ) -> Result<(), BenchError> {
-        let (name, bench) = (self.phase.name(), self.bench);
-        bench.say(&format!("measuring {name}"));
-        bench.windows.mark(Some(name));
+        let (name, subject) = (self.phase.name(), self.subject);
+        subject.runner.step(&format!("measuring {name}"));
+        subject.runner.windows.begin(name);
         let began = Instant::now();
         disturbance.await?;
         let took = began.elapsed();
         self.results.took_s.insert(name, took.as_secs_f64());
         // The operations that the disturbance delayed last must end in an interval of this window.
-        let shortest = Duration::from_secs(WINDOW_SECONDS_MIN.min(bench.args.duration_s));
+        let shortest = Duration::from_secs(WINDOW_SECONDS_MIN.min(subject.args.duration_s));
         tokio::time::sleep(shortest.saturating_sub(took).max(2 * light::INTERVAL)).await;
-        bench.windows.mark(None);
-        bench.say(&format!("{name} took {:.1} s", took.as_secs_f64()));
+        subject.runner.windows.end();
+        subject.runner.step(&format!("{name} took {:.1} s", took.as_secs_f64()));
         Ok(())
     }
 }
 
 /// Creates empty tables of one partition.
 async fn create_tables(
-    bench: &Bench<'_>,
+    subject: &Subject<'_>,
     numbers: Range<u32>,
     in_flight: usize,
 ) -> Result<(), BenchError> {
-    let client = tables::connect(&bench.cluster).await?.with_request_timeout(tables::CREATE_MAX);
+    let client = tables::connect(&subject.cluster).await?.with_request_timeout(tables::CREATE_MAX);
     let mut creators = JoinSet::new();
     for first in 0..in_flight {
         let (client, own) = (client.clone(), numbers.clone().skip(first).step_by(in_flight));
         creators.spawn(async move {
             for number in own {
-                create_table(&client, &format!("empty-{number}")).await?;
+                tables::create_patiently(&client, &format!("empty-{number}"), 1).await?;
             }
             Ok(())
         });
     }
     creators.join_all().await.into_iter().collect()
-}
-
-/// Retries, because the creations can stall a node until the client gives up its connection. The table may then exist.
-async fn create_table(client: &Client, name: &str) -> Result<(), BenchError> {
-    for _ in 1..CREATION_ATTEMPTS_MAX {
-        if tables::create(client, name, 1).await.is_ok() || client.table(name).await.is_ok() {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-    tables::create(client, name, 1).await.map(drop)
 }

@@ -6,7 +6,7 @@ use forebay_core::time::Nanos;
 use serde::Serialize;
 
 use super::DisturbArgs;
-use super::bench::{Bench, NODES};
+use super::cluster::{NODES, Subject};
 use super::light::Series;
 use super::overload::{Overload, Trial, WORST_SECONDS};
 use super::pauses::Overslept;
@@ -15,16 +15,16 @@ use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::report::plots::human_time;
 use crate::report::{LatencySummary, build};
+use crate::runner::Host;
 use crate::runner::production::ITEM_BYTES;
-use crate::sys::{self, Hardware};
 
 /// Everything. Times count from the light client's start.
 #[derive(Debug, Serialize)]
 pub(super) struct Results {
     pub(super) command: Vec<String>,
     pub(super) server_version: String,
-    pub(super) hardware: String,
-    pub(super) disk: String,
+    #[serde(flatten)]
+    pub(super) host: Host,
     pub(super) settings: DisturbArgs,
     /// The disturbed table's items, divided by a node's page cache.
     pub(super) times_cache: f64,
@@ -104,15 +104,14 @@ pub(super) fn paused(pauses: &[Pause], from_s: f64, to_s: f64) -> (f64, f64) {
 
 impl Results {
     /// The setup, before anything is measured.
-    pub(super) fn of(bench: &Bench<'_>) -> Result<Results, BenchError> {
-        let version = bench.cluster.forebay(&["--version".to_owned()])?;
+    pub(super) fn of(subject: &Subject<'_>) -> Result<Results, BenchError> {
+        let version = subject.cluster.forebay(&["--version".to_owned()])?;
         Ok(Results {
             command: build::command(),
             server_version: version.lines().next().unwrap_or_default().to_owned(),
-            hardware: Hardware::here().line(),
-            disk: sys::device_of(&bench.args.data_dir),
-            settings: bench.args.clone(),
-            times_cache: bench.args.records as f64 * ITEM_BYTES / bench.cache_bytes,
+            host: Host::here(&subject.args.data_dir),
+            settings: subject.args.clone(),
+            times_cache: subject.args.records as f64 * ITEM_BYTES / subject.cache_bytes,
             peak_trials: Vec::new(),
             windows: Vec::new(),
             overload: None,
@@ -129,7 +128,7 @@ impl Results {
     pub(super) fn complete(
         &mut self,
         began: Nanos,
-        spans: &[(Option<&'static str>, Nanos, Nanos)],
+        spans: &[(&'static str, Nanos, Nanos)],
         series: Vec<Series>,
         overslept: Overslept,
     ) {
@@ -142,7 +141,6 @@ impl Results {
         self.is_sleeper_realtime = overslept.is_realtime;
         self.overload_from_s = self.overload.as_ref().map(|overload| t_s(overload.began));
         for &(name, from, to) in spans {
-            let Some(name) = name else { continue };
             let (from_s, to_s, took_s) = (t_s(from), t_s(to), self.took_s.get(name).copied());
             let (paused_share, pause_ms_max) = paused(&self.pauses, from_s, to_s);
             let latencies = series.iter().map(|series| Latency::of(series, name)).collect();
@@ -177,7 +175,7 @@ impl Results {
         };
         [
             self.command.join(" "),
-            format!("machine: {}; {}", self.hardware, self.disk),
+            self.host.line(),
             format!(
                 "server: {}; {NODES} nodes of {memory_mib} MiB with an archive; {} items of 1 KB with {indexes}, \
                  {:.1} times a node's page cache",

@@ -176,11 +176,13 @@ fn call(script: &'static [(u16, &str)]) -> (Attempts, f64, usize) {
         }
     });
     let target = Arc::new(DynamoDb::setup(&url, &Setup::plain(TABLE)).unwrap());
-    let log = runner::runtime(0).unwrap().block_on(async {
-        let client = Heavy::connect(&target, 10, 1).await.unwrap();
-        Arc::clone(&client).call(client.began, b"key".to_vec(), b"value".to_vec(), 1).await;
-        client.take_log()
-    });
+    let log = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
+        async {
+            let client = Heavy::connect(&target, 10, 1).await.unwrap();
+            Arc::clone(&client).call(client.began, b"key".to_vec(), b"value".to_vec(), 1).await;
+            client.take_log()
+        },
+    );
     // The setup and the warm pool have opened one each.
     let opened = accepted.load(Relaxed) - 2;
     assert_eq!(log.seconds.iter().map(|second| second.connects).sum::<u64>(), opened as u64);

@@ -40,9 +40,9 @@ use crate::compare::table::bytes;
 use crate::environment::device::Device;
 use crate::environment::processes::{self, Busy};
 use crate::error::BenchError;
-use crate::fleet::process::{OwnedDir, end_all_on_interrupt};
+use crate::fleet::process::OwnedDir;
 use crate::report::build;
-use crate::runner;
+use crate::runner::Runner;
 use crate::sys::Hardware;
 
 use engine::EngineName;
@@ -138,7 +138,7 @@ struct About {
 
 /// `forebay-bench engines`.
 pub(crate) fn engines(args: &EnginesArgs) -> Result<(), BenchError> {
-    end_all_on_interrupt()?;
+    let runner = Runner::start(0, args.report.as_deref())?;
     let mut names = match args.engines.is_empty() {
         true => EngineName::built(),
         false => args.engines.clone(),
@@ -210,9 +210,7 @@ pub(crate) fn engines(args: &EnginesArgs) -> Result<(), BenchError> {
         engines,
         verdicts: &verdicts,
     };
-    let page = page(&report, &rounds, began.elapsed());
-    println!("{page}");
-    runner::publish(args.report.as_deref(), "engines", &page, &report)
+    runner.report("engines", &page(&report, &rounds, began.elapsed()), &report)
 }
 
 /// One engine in one round.

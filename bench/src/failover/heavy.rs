@@ -26,7 +26,7 @@ use tokio::runtime::Runtime;
 use super::cost::{LoadCost, LoadTimeline, Mark};
 use super::report::{Results, Trial};
 use super::trial::name_in;
-use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX};
+use super::{FailoverArgs, How};
 use crate::args::{self, LoadArgs, TrustArgs, VerifyArgs};
 use crate::error::BenchError;
 use crate::fleet::Place;
@@ -34,6 +34,8 @@ use crate::fleet::cluster::{Cluster, Shape};
 use crate::generator::ledger;
 use crate::run::loading::LoadProgress;
 use crate::run::{self, Loaded};
+use crate::runner::load::Writes;
+use crate::runner::testbed::{CATCH_UP_MAX, RECOVERY_MAX};
 use crate::runner::{gap, observe, tables};
 
 /// What a node takes that is not told otherwise.
@@ -84,7 +86,7 @@ pub(super) fn run(
         let moment = Moment::of(seed, number / hows.len());
         let mut courses = Vec::new();
         for place in places {
-            let mut heavy = Heavy::start(args, records, place, runtime)?;
+            let mut heavy = BulkLoad::start(args, records, place, runtime)?;
             let (mut trial, course) = heavy.trial(how, moment)?;
             trial.other = place.program.is_some();
             let verdict = heavy.verify(how)?;
@@ -109,7 +111,7 @@ pub(super) fn run(
 }
 
 /// Three fresh nodes, and the load that they get.
-struct Heavy<'a> {
+struct BulkLoad<'a> {
     runtime: &'a Runtime,
     cluster: Cluster,
     load: LoadArgs,
@@ -123,18 +125,18 @@ struct Loss {
     calm_nanos: u64,
 }
 
-impl Heavy<'_> {
+impl BulkLoad<'_> {
     fn start<'a>(
         args: &FailoverArgs,
         records: u64,
         place: &Place,
         runtime: &'a Runtime,
-    ) -> Result<Heavy<'a>, BenchError> {
+    ) -> Result<BulkLoad<'a>, BenchError> {
         let shape = Shape { tls: args.tls, memory_mib: MEMORY_MIB, ..Shape::default() };
         let cluster = Cluster::start_of(name_in(place), place, &shape)?;
         let target = cluster.url()?.to_string();
         let load = load_args(&target, records, args.value_bytes(), &cluster.dir().join("ledger"));
-        Ok(Heavy { runtime, cluster, load })
+        Ok(BulkLoad { runtime, cluster, load })
     }
 
     fn trial(&mut self, how: How, moment: Moment) -> Result<(Trial, LoadTimeline), BenchError> {
@@ -191,8 +193,7 @@ impl Heavy<'_> {
     }
 
     fn kill(&mut self, group: u64, under_way: &LoadProgress) -> Result<Loss, BenchError> {
-        let leader = observe::leader(&self.cluster, group, RECOVERY_MAX);
-        let node = self.runtime.block_on(leader)?;
+        let node = observe::leader(&self.cluster, group, RECOVERY_MAX)?;
         let calm_nanos = under_way.gap_longest.swap(0, Relaxed);
         let at = Instant::now();
         self.cluster.kill(node);
@@ -210,7 +211,7 @@ impl Heavy<'_> {
         if how == How::Kill {
             // A group that is still without a leader would have every read wait.
             let group = self.group(Moment { part: 0.0, group: 0 })?;
-            self.runtime.block_on(observe::leader(&self.cluster, group, CATCH_UP_MAX))?;
+            observe::leader(&self.cluster, group, CATCH_UP_MAX)?;
         }
         let args = VerifyArgs {
             target: self.load.traffic.data.target.clone(),
@@ -269,12 +270,7 @@ fn judge(
         gap_ms: gap::millis(gap_nanos),
         return_gap_ms: None,
         caught_up_ms: 0.0,
-        asked: records,
-        acknowledged: records,
-        unknown: 0,
-        refused: 0,
-        not_asked: 0,
-        first_refusal: None,
+        writes: Writes { asked: records, acknowledged: records, ..Writes::default() },
     })
 }
 
@@ -325,10 +321,10 @@ mod tests {
     #[test]
     fn a_load_that_goes_on_has_recovered_and_one_that_was_over_shows_nothing() {
         let trial = judged(How::Kill, true, true, 700_000_000).unwrap();
-        assert!(trial.recovered && trial.node == 2 && trial.acknowledged == 10);
+        assert!(trial.recovered && trial.node == 2 && trial.writes.acknowledged == 10);
         assert_eq!((trial.gap_ms, trial.calm_ms, trial.after_percent), (700.0, 2.0, Some(50.0)));
         let stuck = judged(How::Kill, true, false, 1).unwrap();
-        assert!(!stuck.recovered && stuck.acknowledged == 7);
+        assert!(!stuck.recovered && stuck.writes.acknowledged == 7);
         let calm = judged(How::Nothing, false, true, 5_000_000).unwrap();
         assert_eq!((calm.gap_ms, calm.calm_ms, calm.after_percent), (5.0, 5.0, None));
         for (died, gap_nanos) in [(false, 9), (true, 0)] {

@@ -35,22 +35,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use forebay_launcher::ledger::Verdict;
-use tokio::runtime::Runtime;
 
 use crate::amount::{bytes32, count, count32, seconds};
 use crate::compare::table::whole;
 use crate::error::BenchError;
-use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{self, Place, share_cores};
-use crate::runner;
-use crate::sys::{self, Hardware};
+use crate::runner::testbed::Testbed;
+use crate::runner::{self, Host, Runner};
 use report::Results;
-use trial::Bench;
-
-/// A cluster that accepts no write for so long has not recovered.
-const RECOVERY_MAX: Duration = Duration::from_secs(30);
-/// A node that is back has what it missed within this time.
-const CATCH_UP_MAX: Duration = Duration::from_secs(120);
 
 forebay_core::listed_enum! {
     /// What is done to the leader.
@@ -219,13 +211,11 @@ impl FailoverArgs {
 /// `forebay-bench failover`.
 pub(crate) fn failover(args: &FailoverArgs) -> Result<(), BenchError> {
     args.check()?;
-    end_all_on_interrupt()?;
+    let runner = Runner::start(2, args.report.as_deref())?;
     let core = args.server_core.and_then(|core| share_cores(Some(core), None).0);
     let place = Place::at(&args.data_dir, core);
-    let runtime = runner::runtime(2)?;
     let mut results = Results {
-        hardware: Hardware::here().line(),
-        disk: sys::device_of(&args.data_dir),
+        host: Host::here(&args.data_dir),
         commands: Vec::new(),
         load: args.load_words(),
         rate: if args.load.is_some() { 0 } else { args.rate() },
@@ -238,14 +228,12 @@ pub(crate) fn failover(args: &FailoverArgs) -> Result<(), BenchError> {
     let other = args.against.as_ref().map(|program| place.of_program(program));
     let places: Vec<Place> = std::iter::once(place).chain(other).collect();
     let ended = match args.load {
-        Some(records) => heavy::run(args, records, &places, &runtime, &mut results),
-        None => run(args, &places, &runtime, &mut results),
+        Some(records) => heavy::run(args, records, &places, &runner.runtime, &mut results),
+        None => run(args, &places, &runner, &mut results),
     };
     // What was measured before an error is worth seeing.
     if !results.trials.is_empty() {
-        let page = results.markdown();
-        println!("{page}");
-        runner::publish(args.report.as_deref(), "failover", &page, &results)?;
+        runner.report("failover", &results.markdown(), &results)?;
     }
     ended?;
     runner::require_no_loss(&results.verdict)
@@ -254,23 +242,23 @@ pub(crate) fn failover(args: &FailoverArgs) -> Result<(), BenchError> {
 fn run(
     args: &FailoverArgs,
     places: &[Place],
-    runtime: &Runtime,
+    runner: &Runner,
     results: &mut Results,
 ) -> Result<(), BenchError> {
     let hows = args.hows();
     let count = args.trials() as usize * hows.len();
-    let mut benches: Vec<Option<Bench<'_>>> = places.iter().map(|_| None).collect();
+    let mut testbeds: Vec<Option<Testbed>> = places.iter().map(|_| None).collect();
     for number in 0..count {
         let how = hows[number % hows.len()];
-        for (place, slot) in places.iter().zip(&mut benches) {
+        for (place, slot) in places.iter().zip(&mut testbeds) {
             if slot.is_none() {
-                *slot = Some(Bench::start(args, place, runtime)?);
+                *slot = Some(trial::start(args, place, runner)?);
             }
-            let bench = slot.as_mut().expect("just started");
-            let mut trial = runtime.block_on(bench.trial(how, number / hows.len()))?;
+            let testbed = slot.as_mut().expect("just started");
+            let mut trial = runner.block_on(trial::run(args, testbed, how, number / hows.len()))?;
             trial.other = place.program.is_some();
-            let verdict = runtime.block_on(bench.load.verify(&bench.table));
-            if !results.take(trial, &verdict, &bench.cluster, (number, count)) {
+            let verdict = runner.block_on(testbed.load.verify(&testbed.table));
+            if !results.take(trial, &verdict, &testbed.cluster, (number, count)) {
                 return Ok(());
             }
             if how == How::Full {

@@ -11,7 +11,8 @@ use super::cost::{self, LoadCost};
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table, whole};
 use crate::fleet::cluster::Cluster;
-use crate::runner;
+use crate::runner::load::Writes;
+use crate::runner::{self, Host};
 
 /// One trial.
 #[derive(Clone, Debug, Serialize)]
@@ -39,20 +40,15 @@ pub(super) struct Trial {
     pub(super) return_gap_ms: Option<f64>,
     /// Until the node had everything that was chosen when it came back.
     pub(super) caught_up_ms: f64,
-    pub(super) asked: u64,
-    pub(super) acknowledged: u64,
-    pub(super) unknown: u64,
-    pub(super) refused: u64,
-    /// Due while every key had a write under way.
-    pub(super) not_asked: u64,
-    pub(super) first_refusal: Option<String>,
+    #[serde(flatten)]
+    pub(super) writes: Writes,
 }
 
 impl Trial {
     fn in_time(&self) -> bool {
         let gap_max_ms = self.how.aim().as_secs_f64() * 1e3;
         // Whoever starts nodes anew does so every day: nobody is to notice.
-        let is_noticed = self.how == How::Restart && self.unknown + self.refused > 0;
+        let is_noticed = self.how == How::Restart && self.writes.unknown + self.writes.refused > 0;
         self.recovered
             && !self.stayed
             && !is_noticed
@@ -74,7 +70,7 @@ impl Trial {
 
     /// In one line.
     pub(super) fn line(&self) -> String {
-        let Trial { gap_ms, calm_ms, acknowledged, unknown, .. } = self;
+        let Trial { gap_ms, calm_ms, writes: Writes { acknowledged, unknown, .. }, .. } = self;
         let back = match self.return_gap_ms {
             Some(gap) => format!(", {gap:.0} ms at its return"),
             None => String::new(),
@@ -87,7 +83,7 @@ impl Trial {
             (true, false) => " (over the target)",
             (true, true) => "",
         };
-        let refused = match self.refused {
+        let refused = match self.writes.refused {
             0 => String::new(),
             refused => format!(", {refused} refused"),
         };
@@ -102,8 +98,8 @@ impl Trial {
 /// All trials.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Results {
-    pub(super) hardware: String,
-    pub(super) disk: String,
+    #[serde(flatten)]
+    pub(super) host: Host,
     pub(super) commands: Vec<String>,
     /// What was written, in words.
     pub(super) load: String,
@@ -138,9 +134,8 @@ impl Results {
     /// A page for people.
     pub(super) fn markdown(&self) -> String {
         let mut page = format!(
-            "# Failover\n\nmachine: {}; {}  \nload: {}  \ngap: the longest time between two successful Puts, around the fault\n\n```\n{}\n```\n\n",
-            self.hardware,
-            self.disk,
+            "# Failover\n\n{}  \nload: {}  \ngap: the longest time between two successful Puts, around the fault\n\n```\n{}\n```\n\n",
+            self.host.line(),
             self.load,
             self.commands.join("\n")
         );
@@ -186,8 +181,8 @@ impl Results {
                     true => format!("{:.1}", back.max),
                     false => "-".to_owned(),
                 },
-                whole(sum(|trial| trial.acknowledged) as f64),
-                whole(sum(|trial| trial.unknown) as f64),
+                whole(sum(|trial| trial.writes.acknowledged) as f64),
+                whole(sum(|trial| trial.writes.unknown) as f64),
                 match how {
                     How::Gray => sum(|trial| trial.elections.unwrap_or(0)).to_string(),
                     _ => "-".to_owned(),
@@ -206,7 +201,7 @@ impl Results {
             "\n{} acknowledged writes on {keys} keys, every key read after every trial: {lost} lost, \
              {wrong} wrong, {not_served} not served; {open_done} writes of unknown outcome have taken \
              effect.",
-            whole(self.trials.iter().map(|trial| trial.acknowledged).sum::<u64>() as f64)
+            whole(self.trials.iter().map(|trial| trial.writes.acknowledged).sum::<u64>() as f64)
         )
         .expect("writing to a string does not fail");
         self.remarks().iter().for_each(|remark| page.push_str(&format!("\n{remark}\n")));
@@ -237,8 +232,10 @@ impl Results {
                 counted(stuck, "trial")
             ));
         }
-        let refused: u64 = self.trials.iter().map(|trial| trial.refused).sum();
-        if let Some(first) = self.trials.iter().find_map(|trial| trial.first_refusal.as_ref()) {
+        let refused: u64 = self.trials.iter().map(|trial| trial.writes.refused).sum();
+        if let Some(first) =
+            self.trials.iter().find_map(|trial| trial.writes.first_refusal.as_ref())
+        {
             remarks.push(format!("{refused} writes were refused, the first with: {first}"));
         }
         let is_noisy = |trial: &&Trial| {

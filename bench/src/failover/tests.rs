@@ -3,6 +3,7 @@
 use super::report::{Results, Trial};
 use super::*;
 use crate::runner::gap::Gaps;
+use crate::runner::load::Writes;
 
 #[test]
 fn a_gap_is_the_longest_time_between_neighbours_the_ends_included() {
@@ -30,16 +31,10 @@ fn the_page_shows_every_kind_with_its_aim_and_what_missed_it() {
         gap_ms,
         return_gap_ms: how.has_return().then_some(2.0),
         caught_up_ms: 1.0,
-        asked: 10,
-        acknowledged: 9,
-        unknown: 1,
-        refused: 0,
-        not_asked: 0,
-        first_refusal: None,
+        writes: Writes { asked: 10, acknowledged: 9, unknown: 1, ..Writes::default() },
     };
     let results = Results {
-        hardware: "a machine".to_owned(),
-        disk: "a disk".to_owned(),
+        host: Host::default(),
         commands: vec!["forebay node".to_owned()],
         load: "2,000 Puts a second".to_owned(),
         rate: 2000,
@@ -51,7 +46,10 @@ fn the_page_shows_every_kind_with_its_aim_and_what_missed_it() {
             trial(How::HandOver, 4.0),
             trial(How::Gray, 9.0),
             trial(How::Gray, 400.0),
-            Trial { refused: 1, ..trial(How::Restart, 500.0) },
+            Trial {
+                writes: Writes { refused: 1, ..Writes::default() },
+                ..trial(How::Restart, 500.0)
+            },
             Trial { stayed: true, ..trial(How::Freeze, 5.0) },
             Trial { other: true, after_percent: Some(42.0), ..trial(How::Kill, 1000.0) },
         ],

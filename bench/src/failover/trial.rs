@@ -3,18 +3,17 @@
 use std::time::{Duration, Instant};
 
 use forebay_launcher::metrics::total;
-use forebay_net::client::Table;
-use tokio::runtime::Runtime;
 
 use super::report::Trial;
-use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gray};
+use super::{FailoverArgs, How, gray};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::runner::gap::{self, Gaps};
 use crate::runner::load::Load;
-use crate::runner::observe;
 use crate::runner::tables::{connect, create};
+use crate::runner::testbed::{RECOVERY_MAX, Testbed};
+use crate::runner::{Runner, observe};
 
 /// The table's name.
 const TABLE: &str = "failover";
@@ -29,151 +28,134 @@ const BETWEEN_STOPS: Duration = Duration::from_secs(3);
 /// A node's own disk has room for its log, and for what a growing load writes meanwhile. It is sparse.
 const DISK_BYTES: u64 = 3 << 30;
 
-/// What trials work on.
-pub(super) struct Bench<'a> {
-    args: &'a FailoverArgs,
-    pub(super) cluster: Cluster,
-    pub(super) table: Table,
-    group: u64,
-    pub(super) load: Load,
+/// Three nodes and a table, whose only partition all trials write to.
+pub(super) fn start(
+    args: &FailoverArgs,
+    place: &Place,
+    runner: &Runner,
+) -> Result<Testbed, BenchError> {
+    let hows = args.hows();
+    // Relay and disks are there only where they are what is measured.
+    let shape = Shape {
+        tls: args.tls,
+        relayed: hows.contains(&How::Gray),
+        disk_bytes: hows.iter().any(|how| how.ails_disk()).then_some(DISK_BYTES),
+        ..Shape::default()
+    };
+    let cluster = Cluster::start_of(name_in(place), place, &shape)?;
+    let table = runner.block_on(async { create(&connect(&cluster).await?, TABLE, 1).await })?;
+    Ok(Testbed::new(cluster, table, Load::new(args.keys, args.value_bytes())))
 }
 
-impl Bench<'_> {
-    /// Three nodes and a table, whose only partition all trials write to.
-    pub(super) fn start<'a>(
-        args: &'a FailoverArgs,
-        place: &Place,
-        runtime: &Runtime,
-    ) -> Result<Bench<'a>, BenchError> {
-        let hows = args.hows();
-        // Relay and disks are there only where they are what is measured.
-        let shape = Shape {
-            tls: args.tls,
-            relayed: hows.contains(&How::Gray),
-            disk_bytes: hows.iter().any(|how| how.ails_disk()).then_some(DISK_BYTES),
-            ..Shape::default()
-        };
-        let cluster = Cluster::start_of(name_in(place), place, &shape)?;
-        let table =
-            runtime.block_on(async { create(&connect(&cluster).await?, TABLE, 1).await })?;
-        let group = table.description().partitions[0].group.0;
-        let load = Load::new(args.keys, args.value_bytes());
-        Ok(Bench { args, cluster, table, group, load })
-    }
+/// How often a member of any group has become leader, on all nodes.
+fn count_elections(testbed: &Testbed) -> Result<f64, BenchError> {
+    Ok(total(&testbed.cluster.metrics()?, "leads_won_total"))
+}
 
-    fn nodes(&self) -> usize {
-        self.cluster.natives().len()
-    }
-
-    /// How often a member of any group has become leader, on all nodes.
-    fn elections(&self) -> Result<f64, BenchError> {
-        Ok(total(&self.cluster.metrics()?, "leads_won_total"))
-    }
-
-    pub(super) async fn trial(&mut self, how: How, number: usize) -> Result<Trial, BenchError> {
-        // Start from equal replicas, so that any two of them make the same majority.
-        observe::until_equal(&self.cluster, self.group, CATCH_UP_MAX).await?;
-        let leader = observe::leader(&self.cluster, self.group, RECOVERY_MAX).await?;
-        let cut = gray::Cut::of_trial(number);
-        let elected = match how {
-            How::Gray => Some(self.elections()?),
-            _ => None,
-        };
-        // Overwrites would succeed on a full disk.
-        self.load.grow(how == How::Full);
-        let load = self.load.begin(&self.table, self.args.rate());
-        tokio::time::sleep(BEFORE).await;
-        let fault_at = Instant::now();
-        let mut fault = None;
-        match how {
-            How::Nothing => {}
-            How::Kill => self.cluster.kill(leader),
-            How::Stop => self.cluster.pause(leader),
-            How::HandOver => {
-                let to = (leader + 1) % self.nodes();
-                observe::hand_over(&self.cluster, self.group, to)?;
-            }
-            How::Gray => {
-                cut.begin(self.cluster.relay().expect("gray trials have one"), leader);
-                tokio::time::sleep(gray::BROKEN).await;
-            }
-            How::Full | How::Freeze => {
-                let disk = self.cluster.disk(leader).expect("trials of disks have them");
-                let begun = if how == How::Full { disk.fill() } else { disk.try_freeze() };
-                fault = Some(begun.map_err(BenchError::NoSmallDisk)?);
-                tokio::time::sleep(Duration::from_secs(self.args.hold)).await;
-            }
-            How::Restart => {
-                for node in 0..self.nodes() {
-                    self.cluster.end(node)?;
-                    self.cluster.run(node)?;
-                    tokio::time::sleep(BETWEEN_STOPS).await;
-                }
+pub(super) async fn run(
+    args: &FailoverArgs,
+    testbed: &mut Testbed,
+    how: How,
+    number: usize,
+) -> Result<Trial, BenchError> {
+    let nodes = testbed.cluster.natives().len();
+    // Start from equal replicas, so that any two of them make the same majority.
+    testbed.until_equal()?;
+    let leader = testbed.leader()?;
+    let cut = gray::Cut::of_trial(number);
+    let elected = match how {
+        How::Gray => Some(count_elections(testbed)?),
+        _ => None,
+    };
+    // Overwrites would succeed on a full disk.
+    testbed.load.grow(how == How::Full);
+    let load = testbed.load.begin(&testbed.table, args.rate());
+    tokio::time::sleep(BEFORE).await;
+    let fault_at = Instant::now();
+    let mut fault = None;
+    match how {
+        How::Nothing => {}
+        How::Kill => testbed.cluster.kill(leader),
+        How::Stop => testbed.cluster.pause(leader),
+        How::HandOver => {
+            let to = (leader + 1) % nodes;
+            observe::hand_over(&testbed.cluster, testbed.group, to)?;
+        }
+        How::Gray => {
+            cut.begin(testbed.cluster.relay().expect("gray trials have one"), leader);
+            tokio::time::sleep(gray::BROKEN).await;
+        }
+        How::Full | How::Freeze => {
+            let disk = testbed.cluster.disk(leader).expect("trials of disks have them");
+            let begun = if how == How::Full { disk.fill() } else { disk.try_freeze() };
+            fault = Some(begun.map_err(BenchError::NoSmallDisk)?);
+            tokio::time::sleep(Duration::from_secs(args.hold)).await;
+        }
+        How::Restart => {
+            for node in 0..nodes {
+                testbed.cluster.end(node)?;
+                testbed.cluster.run(node)?;
+                tokio::time::sleep(BETWEEN_STOPS).await;
             }
         }
-        let recovered = load.until_success_after(Instant::now(), RECOVERY_MAX).await;
-        let recovered_at = Instant::now();
+    }
+    let recovered = load.until_success_after(Instant::now(), RECOVERY_MAX).await;
+    let recovered_at = Instant::now();
+    tokio::time::sleep(AFTER).await;
+    let back_at = Instant::now();
+    match how {
+        How::Kill => {
+            testbed.cluster.run(leader)?;
+        }
+        How::Stop => testbed.cluster.resume(leader),
+        How::Gray => testbed.cluster.relay().expect("gray trials have one").heal(),
+        How::Full | How::Freeze => drop(fault.take()),
+        How::Nothing | How::HandOver | How::Restart => {}
+    }
+    let stayed = match how.ails_disk() {
+        true => testbed.leader()? == leader,
+        false => false,
+    };
+    let caught_up = match how {
+        How::Nothing | How::HandOver => Ok(Duration::ZERO),
+        How::Gray => {
+            // The disconnected node has been a follower all along.
+            let cut_off = (leader + 1) % nodes;
+            testbed.until_caught_up(cut_off)
+        }
+        _ => testbed.until_caught_up(leader),
+    };
+    if how.has_return() {
         tokio::time::sleep(AFTER).await;
-        let back_at = Instant::now();
-        match how {
-            How::Kill => {
-                self.cluster.run(leader)?;
-            }
-            How::Stop => self.cluster.resume(leader),
-            How::Gray => self.cluster.relay().expect("gray trials have one").heal(),
-            How::Full | How::Freeze => drop(fault.take()),
-            How::Nothing | How::HandOver | How::Restart => {}
-        }
-        let stayed = match how.ails_disk() {
-            true => observe::leader(&self.cluster, self.group, RECOVERY_MAX).await? == leader,
-            false => false,
-        };
-        let caught_up = match how {
-            How::Nothing | How::HandOver => Ok(Duration::ZERO),
-            How::Gray => {
-                // The disconnected node has been a follower all along.
-                let cut_off = (leader + 1) % self.nodes();
-                observe::until_caught_up(&self.cluster, self.group, cut_off, CATCH_UP_MAX).await
-            }
-            _ => observe::until_caught_up(&self.cluster, self.group, leader, CATCH_UP_MAX).await,
-        };
-        if how.has_return() {
-            tokio::time::sleep(AFTER).await;
-        }
-        let log = load.end().await;
-        let caught_up = caught_up?;
-        let elections = match elected {
-            Some(before) => Some((self.elections()? - before) as u64),
-            None => None,
-        };
-        let gaps = Gaps::of(&log.successes);
-        let over_at = match how {
-            How::HandOver => recovered_at + HANDED_OVER,
-            _ => back_at,
-        };
-        let [calm_ms, gap_ms] = log.gaps_around(BEFORE, fault_at, over_at);
-        let [back, end] = [back_at, log.ended_at].map(|at| log.nanos_at(at));
-        Ok(Trial {
-            how,
-            other: false,
-            node: leader + 1,
-            after_percent: None,
-            broken: (how == How::Gray).then_some(cut.name()),
-            elections,
-            stayed,
-            recovered,
-            calm_ms,
-            gap_ms,
-            return_gap_ms: how.has_return().then(|| gap::millis(gaps.longest(back, end))),
-            caught_up_ms: caught_up.as_secs_f64() * 1e3,
-            asked: log.asked,
-            acknowledged: log.successes.len() as u64,
-            unknown: log.unknown,
-            refused: log.refused,
-            not_asked: log.not_asked,
-            first_refusal: log.first_refusal,
-        })
     }
+    let log = load.end().await;
+    let caught_up = caught_up?;
+    let elections = match elected {
+        Some(before) => Some((count_elections(testbed)? - before) as u64),
+        None => None,
+    };
+    let gaps = Gaps::of(&log.successes);
+    let over_at = match how {
+        How::HandOver => recovered_at + HANDED_OVER,
+        _ => back_at,
+    };
+    let [calm_ms, gap_ms] = log.gaps_around(BEFORE, fault_at, over_at);
+    let [back, end] = [back_at, log.ended_at].map(|at| log.nanos_at(at));
+    Ok(Trial {
+        how,
+        other: false,
+        node: leader + 1,
+        after_percent: None,
+        broken: (how == How::Gray).then_some(cut.name()),
+        elections,
+        stayed,
+        recovered,
+        calm_ms,
+        gap_ms,
+        return_gap_ms: how.has_return().then(|| gap::millis(gaps.longest(back, end))),
+        caught_up_ms: caught_up.as_secs_f64() * 1e3,
+        writes: log.writes,
+    })
 }
 
 /// What the cluster is called in messages, and in the names of its directories.

@@ -1,10 +1,10 @@
 //! Where the processes of the cluster measurements run.
 
-use super::Bench;
+use super::Figures;
 use crate::fleet::Place;
 
-impl Bench<'_> {
-    /// As [`Bench::begin`], of processes that share all cores.
+impl Figures<'_> {
+    /// As [`Figures::begin`], of processes that share all cores.
     pub(super) fn begin_cluster(&mut self, title: &str, explanation: &str) {
         let args = &self.args.bench;
         let places = match (args.server_core, args.client_core) {

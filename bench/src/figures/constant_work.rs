@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use forebay_launcher::procfs;
 
-use super::{Bench, contest};
+use super::{Figures, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros, whole};
 use crate::error::BenchError;
@@ -26,7 +26,6 @@ use crate::fleet::front::{Front, MEMDS, RouterKind};
 use crate::report::json::write_text;
 use crate::report::plots::{count_axis, seconds_axis};
 use crate::report::svg::{Chart, Mark};
-use crate::runner;
 use crate::runner::tables::create_first;
 use crate::sys::Hardware;
 
@@ -90,7 +89,7 @@ struct Cost {
 }
 
 /// Questions, frames and CPU for each Get, and the line that stays flat.
-pub(super) fn constant_work(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn constant_work(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let partitions = bench.args.partitions;
     bench.begin_cluster(
         "Constant work",
@@ -102,7 +101,7 @@ pub(super) fn constant_work(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     );
     let place = bench.cluster_place();
     let cluster = Cluster::start_of("forebay3", &place, &Shape::default())?;
-    runner::runtime(2)?.block_on(create_first(&cluster, TABLE, partitions))?;
+    bench.runner.block_on(create_first(&cluster, TABLE, partitions))?;
     let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;
     let mut front = Front::start(&cluster, &place)?;
@@ -203,7 +202,7 @@ fn verdict(costs: &[Vec<Cost>]) -> String {
 type Line = Vec<(f64, f64)>;
 
 /// Draws the line of questions over the death of all caches, and the control's.
-fn chart(bench: &mut Bench<'_>, front: &mut Front, words: &str) -> Result<(), BenchError> {
+fn chart(bench: &mut Figures<'_>, front: &mut Front, words: &str) -> Result<(), BenchError> {
     let (half, partitions) = (bench.args.bench.duration, u64::from(bench.args.partitions));
     let lines = [KINDS[0].1, CONTROL].map(|kind| line(front, kind, words, half, partitions));
     let [routers, control] = lines;

@@ -31,7 +31,7 @@ use crate::fleet::{Member, Place, Store};
 use crate::sys;
 use crate::workload::WorkloadName;
 
-use super::Bench;
+use super::Figures;
 use super::interrupts::DiskInterrupts;
 
 /// Share of the store's peak that is offered to it. The generator has the flooded core too, and goes
@@ -48,7 +48,7 @@ const HOG: &str = "CPU hog";
 const NOTHING: &str = "nothing";
 
 /// p99.9 with each of the four beside.
-pub(super) fn control_flood(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn control_flood(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (connections, percent) = (bench.args.flood_connections, bench.args.flood_percent);
     let realtime = sys::may_run_first();
     let place = bench.args.bench.place();

@@ -7,7 +7,7 @@ use forebay_net::client::{Client, ClientConfig};
 use forebay_net::node::hardware::Hardware;
 use forebay_net::ring::{confine_to_cores, cores_allowed};
 
-use super::Bench;
+use super::Figures;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, whole};
 use crate::compare::{BenchArgs, contest};
@@ -16,7 +16,6 @@ use crate::fleet::{Member, Store};
 use crate::report::json::write_text;
 use crate::report::plots::count_axis;
 use crate::report::svg::{Chart, Mark};
-use crate::runner;
 use crate::runner::tables::{create, refused};
 
 const WORKLOADS: [&str; 2] = ["gets", "puts"];
@@ -24,7 +23,7 @@ const WORKLOADS: [&str; 2] = ["gets", "puts"];
 const DEPTH: usize = 4;
 const SHARD_MIB: usize = 256;
 
-pub(super) fn cores(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn cores(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (args, hardware) = (&bench.args.bench, Hardware::here(&[], &[]));
     bench.begin(
         "Throughput against cores",
@@ -36,7 +35,7 @@ pub(super) fn cores(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Table::new(["cores", "gets/s", "of linear", "puts/s", "of linear", "generator's cores"]);
     let (mut commands, mut rows) = (Vec::new(), Vec::new());
     for count in steps(&hardware, bench.args.shards) {
-        let rates = measure(args, &hardware, count, &mut commands)?;
+        let rates = measure(bench, &hardware, count, &mut commands)?;
         eprintln!(
             "{}: {} gets/s, {} puts/s",
             counted(count, "core"),
@@ -109,11 +108,12 @@ fn on_cpus<T>(
 
 /// Operations a second of each workload.
 fn measure(
-    args: &BenchArgs,
+    bench: &Figures<'_>,
     hardware: &Hardware,
     count: usize,
     commands: &mut Vec<String>,
 ) -> Result<[f64; 2], BenchError> {
+    let args = &bench.args.bench;
     let (own, others) = hardware.cores.split_at(count);
     let own: Vec<usize> = own.iter().map(|core| core.cpus[0]).collect();
     let others: Vec<usize> = others.iter().flat_map(|core| core.cpus.clone()).collect();
@@ -122,7 +122,7 @@ fn measure(
     let node = on_cpus(&own, || Member::start(&Store::Forebay, "forebay", &place))?;
     let list: Vec<String> = own.iter().map(usize::to_string).collect();
     commands.push(format!("taskset -c {} {}", list.join(","), node.command));
-    runner::runtime(2)?.block_on(async {
+    bench.runner.block_on(async {
         let client = Client::connect(node.native(), ClientConfig::default()).await;
         create(&client.map_err(refused("connecting"))?, "usertable", count as u32).await.map(drop)
     })?;

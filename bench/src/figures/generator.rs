@@ -23,7 +23,7 @@ use crate::selftest::{self, Setup};
 use crate::sys;
 use crate::workload::WorkloadName;
 
-use super::Bench;
+use super::Figures;
 
 /// Of redis-benchmark's CPU.
 const OF_REDIS_BENCHMARK_MAX: f64 = 2.0 / 3.0;
@@ -38,7 +38,7 @@ const RANDOM_DIGITS: usize = 12;
 const KEY_BYTES: usize = 24;
 
 /// All three parts.
-pub(super) fn generator(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn generator(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin(
         "The generator's own cost",
         "CPU: user and system time of the whole client process per operation, without start-up; \
@@ -111,7 +111,7 @@ impl Rounds {
 }
 
 /// Both clients against one redis, in turn.
-fn beside_redis_benchmark(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+fn beside_redis_benchmark(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let args = BenchArgs { warmup: 0, ..bench.args.bench.clone() };
     let version = match client::version("redis-benchmark") {
         Some(version) => version,
@@ -226,7 +226,7 @@ fn benchmark_words(
 }
 
 /// CPU for each operation where the server does next to nothing.
-fn against_the_echo(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+fn against_the_echo(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let args = BenchArgs { warmup: 0, ..bench.args.bench.clone() };
     bench.say(&format!("### Against the bare echo, depth {ECHO_DEPTH}\n"));
     let member = Member::start(&Store::FloorEcho, "floor-echo", &args.place())?;
@@ -265,7 +265,7 @@ fn against_the_echo(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// Percentiles of known delays.
-fn timing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+fn timing(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let args = &bench.args.bench;
     let (server_core, client_core) = share_cores(args.server_core, args.client_core);
     let (attempts, seconds) = (args.rounds, args.duration);

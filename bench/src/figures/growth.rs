@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use forebay_launcher::metrics::total;
 
-use super::{Bench, contest};
+use super::{Figures, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, whole};
 use crate::error::BenchError;
@@ -25,7 +25,6 @@ use crate::generator::KEY_BYTES;
 use crate::report::json::{Report, write_text};
 use crate::report::plots::{count_axis, seconds_axis};
 use crate::report::svg::{Chart, Mark};
-use crate::runner;
 use crate::runner::tables::create_first;
 use crate::sys::Hardware;
 
@@ -65,7 +64,7 @@ impl Grown {
 }
 
 /// Throughput while a table divides, beside one that does not.
-pub(super) fn growth(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn growth(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let args = &bench.args.bench;
     let (seconds, record) = (TIMES * args.duration, KEY_BYTES as u64 + args.value_bytes);
     bench.begin_cluster(
@@ -105,12 +104,12 @@ pub(super) fn growth(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// Loads a new table on new nodes with these lines in their configurations.
-fn grow(bench: &mut Bench<'_>, lines: &str, words: &str) -> Result<Grown, BenchError> {
+fn grow(bench: &mut Figures<'_>, lines: &str, words: &str) -> Result<Grown, BenchError> {
     // Sizes are known from checkpoints.
     let lines = format!("checkpoint_seconds = 1\n{lines}");
     let shape = Shape { lines: lines.clone(), ..Shape::default() };
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
-    runner::runtime(2)?.block_on(create_first(&cluster, TABLE, 1))?;
+    bench.runner.block_on(create_first(&cluster, TABLE, 1))?;
     let mut front = Front::start(&cluster, &bench.cluster_place())?;
     front.route(1, RouterKind::PLAIN)?;
     let run = format!("run --target {} {words}", front.url());

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use super::Bench;
+use super::Figures;
 use crate::compare::contest;
 use crate::compare::statistics::quotient;
 use crate::compare::table::{Table, whole};
@@ -16,7 +16,7 @@ use crate::sys::{self, Hardware};
 /// With the commit.
 pub(super) const VERSION: &str = concat!("forebay-bench ", env!("FOREBAY_LONG_VERSION"));
 
-pub(super) fn transfers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn transfers(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin("Transactions", "Transfers between accounts on three nodes, in one run.");
     let args = &bench.args.bench;
     let has_etcd = Command::new("etcd").arg("--version").output().is_ok();
@@ -26,7 +26,7 @@ pub(super) fn transfers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     bench.quote(&format!("transfers{peer} --target forebay3 {load}"))
 }
 
-pub(super) fn failover(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn failover(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin("Failover", "The write outage when a leader is killed.");
     let args = &bench.args.bench;
     bench.quote(&format!("failover --how kill --trials {}", u64::from(args.rounds) * args.duration))
@@ -36,7 +36,7 @@ fn is_ours(name: &str) -> bool {
     name.starts_with("forebay") && !name.contains("-other")
 }
 
-impl Bench<'_> {
+impl Figures<'_> {
     /// Runs another command of this binary, and puts its output on the page.
     fn quote(&mut self, words: &str) -> Result<(), BenchError> {
         let failed = |source| BenchError::Io { what: "running a measurement", source };

@@ -20,7 +20,7 @@ use forebay_launcher::relay;
 use forebay_net::ring::pin_to_core;
 use hdrhistogram::Histogram;
 
-use super::{Bench, contest};
+use super::{Figures, contest};
 use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, whole};
@@ -32,7 +32,6 @@ use crate::generator::KEY_BYTES;
 use crate::protocols::forebay::Forebay;
 use crate::protocols::session::{Dial, Session};
 use crate::protocols::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl, dial};
-use crate::runner;
 use crate::runner::tables::create_first;
 use crate::workload::KeySpelling;
 
@@ -116,7 +115,7 @@ fn relayed(server: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> 
 }
 
 /// Latency and CPU, beside those without a router.
-pub(super) fn hop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn hop(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin_cluster(
         "A router's hop",
         &format!(
@@ -142,12 +141,12 @@ pub(super) fn hop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 
 /// Nodes with a table in the first place; MemDS servers and a router in the second.
 fn start(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     [of_nodes, of_front]: [&Place; 2],
     kind: RouterKind,
 ) -> Result<(Cluster, Front), BenchError> {
     let cluster = Cluster::start_of("forebay3", of_nodes, &Shape::default())?;
-    runner::runtime(2)?.block_on(create_first(&cluster, TABLE, 1))?;
+    bench.runner.block_on(create_first(&cluster, TABLE, 1))?;
     let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;
     let mut front = Front::start(&cluster, of_front)?;
@@ -159,7 +158,7 @@ fn start(
 }
 
 /// The latency again, of a router that does not sleep.
-fn polled(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+fn polled(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let args = &bench.args.bench;
     let (own, shared) = share_cores(args.server_core, args.client_core);
     let (Some(own), Some(shared)) = (own, shared.filter(|_| own != shared)) else {
@@ -265,7 +264,7 @@ fn latencies<const WAYS: usize>(remark: &str, all: &[[Rounds; WAYS]; 2]) -> Stri
 }
 
 /// What nodes and router use for a Get, at each depth.
-fn cpu(bench: &mut Bench<'_>, cluster: &Cluster, front: &Front) -> Result<(), BenchError> {
+fn cpu(bench: &mut Figures<'_>, cluster: &Cluster, front: &Front) -> Result<(), BenchError> {
     let args = &bench.args.bench;
     let (duration, warmup) = (args.duration, args.warmup);
     let load = format!(

@@ -29,7 +29,7 @@ use crate::error::BenchError;
 use crate::figures::device::{self, Pattern};
 use crate::fleet::process::OwnedDir;
 
-use super::Bench;
+use super::Figures;
 
 /// Blocks of each batch.
 const SIZES: [usize; 3] = [1, 4, 16];
@@ -41,7 +41,7 @@ const SLICE: Duration = Duration::from_millis(250);
 const RECORD_ALIGN: usize = 8;
 
 /// Bytes a second of the log and of the device.
-pub(super) fn log(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn log(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let depth = BATCHES_IN_FLIGHT_MAX;
     bench.begin(
         "The log against the device",

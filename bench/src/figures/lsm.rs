@@ -6,7 +6,7 @@ use forebay_peers::Fault;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
-use super::Bench;
+use super::Figures;
 use super::librocksdb::{Change, Database};
 use super::steady::{self, Data, Outcome, Run};
 use crate::error::BenchError;
@@ -27,7 +27,7 @@ pub(super) enum Variant {
 
 /// Loads a new database for each variant, and runs it to a steady state. Returns no runs without `--rocksdb`.
 pub(super) fn measure(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     data: Data,
     variants: &[Variant],
 ) -> Result<Vec<Run>, BenchError> {
@@ -45,7 +45,7 @@ pub(super) fn measure(
         let dir = OwnedDir::create(&args.bench.data_dir, name)?;
         let database = Database::open(library, dir.path(), &options).map_err(failed)?;
         let table = Table { database, data, variant };
-        bench.progress(&format!("{name}: loading {} records", data.records));
+        bench.runner.log(&format!("{name}: loading {} records", data.records));
         table.load().map_err(failed)?;
         let replica = [(std::process::id(), dir.path().to_owned())];
         let window = |seed| table.window(bench, seed).map_err(failed);
@@ -107,7 +107,7 @@ impl Table {
 
     /// Sends durable Puts for `--duration`, and waits for the compactions that they have made due. Each client is a
     /// thread, and RocksDB commits their writes in groups.
-    fn window(&self, bench: &Bench<'_>, seed: u64) -> Result<Outcome, Fault> {
+    fn window(&self, bench: &Figures<'_>, seed: u64) -> Result<Outcome, Fault> {
         let (began, duration, records) = (Instant::now(), bench.duration(), self.data.records);
         let clients = records.min(bench.args.bench.connections.into());
         let client = |number: u64| -> Result<u64, Fault> {

@@ -16,7 +16,7 @@ use forebay_core::item::Item;
 use forebay_launcher::ledger::Verdict;
 use forebay_net::client::{Client, ClientConfig};
 
-use super::Bench;
+use super::Figures;
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, whole};
 use crate::error::BenchError;
@@ -24,7 +24,6 @@ use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
 use crate::runner;
 use crate::runner::load::{Load, Log};
-use crate::runner::observe::poll;
 use crate::runner::tables::{connect, create, refused};
 
 const ROUTERS: usize = 2;
@@ -55,7 +54,7 @@ struct Loss {
 }
 
 /// Losses of all MemDS servers under load.
-pub(super) fn memds_loss(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn memds_loss(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let away = bench.duration();
     bench.begin_cluster(
         "All MemDS servers lost",
@@ -72,10 +71,9 @@ pub(super) fn memds_loss(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut front = Front::start(&cluster, &place)?;
     front.route(ROUTERS, RouterKind::PLAIN)?;
     bench.say_commands(cluster.commands().iter().chain(front.commands()));
-    let runtime = runner::runtime(2)?;
     let mut losses = Vec::new();
     for round in 1..=bench.args.bench.rounds {
-        let loss = runtime.block_on(lose(&cluster, &mut front, round, away))?;
+        let loss = bench.runner.block_on(lose(&cluster, &mut front, round, away))?;
         eprintln!(
             "loss {round}: {} Puts acknowledged, gap {:.1} ms, complete {:.2} s after the return",
             loss.log.successes.len(),
@@ -131,10 +129,15 @@ async fn lose(
 
     let back_at = Instant::now();
     let complete_s = front.run_memds()?.as_secs_f64();
-    let get = async || {
-        Ok(unknown.get(&item).timeout(UNKNOWN_MAX).send().await.map_err(|it| it.to_string()))
-    };
-    poll("waiting for MemDS", back_at + SERVED_MAX, Duration::from_millis(5), get).await?;
+    while let Err(error) = unknown.get(&item).timeout(UNKNOWN_MAX).send().await {
+        if back_at.elapsed() > SERVED_MAX {
+            return Err(BenchError::NotInTime {
+                what: "waiting for MemDS",
+                words: error.to_string(),
+            });
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     let served_s = back_at.elapsed().as_secs_f64();
     tokio::time::sleep(CALM).await;
     let log = running.end().await;
@@ -165,7 +168,7 @@ fn page(losses: &[Loss]) -> String {
         rows.row([
             format!("{number}"),
             whole(loss.log.successes.len() as f64),
-            (loss.log.refused + loss.log.unknown).to_string(),
+            (loss.log.writes.refused + loss.log.writes.unknown).to_string(),
             format!("{:.1}", loss.calm_ms),
             format!("{:.1}", loss.gap_ms),
             format!("{:.2}", loss.complete_s),
@@ -184,7 +187,7 @@ fn page(losses: &[Loss]) -> String {
         complete.max,
         AIM.as_secs()
     );
-    if let Some(first) = losses.iter().find_map(|loss| loss.log.first_refusal.as_ref()) {
+    if let Some(first) = losses.iter().find_map(|loss| loss.log.writes.first_refusal.as_ref()) {
         page.push_str(&format!("\n**Writes on known routes failed**, the first with: {first}\n"));
     }
     page.push_str("\nThe error that a client gets for a key whose route no router has cached:\n\n");

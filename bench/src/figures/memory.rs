@@ -11,7 +11,7 @@ use crate::error::BenchError;
 use crate::figures::device::{self, Pattern};
 use crate::fleet::{Member, Store};
 
-use super::{Bench, published, settled};
+use super::{Figures, published, settled};
 
 /// Length of values: pages with a few items, and ten times the memory in reasonable time.
 const VALUE_BYTES: u64 = 1000;
@@ -51,7 +51,7 @@ impl Series {
 }
 
 /// Resident peak, and uniform gets beside the device's random reads.
-pub(super) fn memory(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn memory(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let memory_bytes = bench.args.memory_mib << 20;
     let records = TIMES * memory_bytes / (KEY_BYTES + VALUE_BYTES);
     bench.begin(
@@ -66,7 +66,7 @@ pub(super) fn memory(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let memory = format!("{}MiB", bench.args.memory_mib);
     let member =
         Member::start(&Store::Forebay, "forebay", &args.place().with(["--memory", &memory]))?;
-    let pin = bench.pin();
+    let pin = bench.args.bench.pin();
     let data = format!("--records {records} --value-bytes {VALUE_BYTES}{pin}");
     let load = format!("load --target {} {data}", member.url);
     let loaded = contest::load(&load)?;

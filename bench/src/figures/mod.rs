@@ -61,7 +61,7 @@ mod syscalls;
 mod table_size;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) use page_server::{PageArgs, serve_page};
 
@@ -73,8 +73,8 @@ use crate::compare::contest::{self, Contest, Entrant};
 use crate::compare::noise::Probe;
 use crate::error::BenchError;
 use crate::fleet::Member;
-use crate::fleet::process::end_all_on_interrupt;
-use crate::runner;
+use crate::runner::Runner;
+use crate::runner::observe::poll;
 
 /// What can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -265,10 +265,10 @@ fn factor(text: &str) -> Result<f64, &'static str> {
     factor.ok_or("expected a number from 0.01 to 1000")
 }
 
-/// What is measured with, and what has been said.
-struct Bench<'a> {
+/// The page that the measurements write, and what they share.
+struct Figures<'a> {
     args: &'a FiguresArgs,
-    began: Instant,
+    runner: &'a Runner,
     probe: Probe,
     page: String,
     contests: Vec<Contest>,
@@ -278,11 +278,16 @@ struct Bench<'a> {
 
 /// `forebay-bench figures`.
 pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
-    end_all_on_interrupt()?;
+    let runner = &Runner::start(2, args.bench.report.as_deref())?;
     let probe = Probe::prepare(&args.bench.data_dir)?;
-    let began = Instant::now();
-    let mut bench =
-        Bench { args, began, probe, page: String::new(), contests: Vec::new(), ranks: Vec::new() };
+    let mut bench = Figures {
+        args,
+        runner,
+        probe,
+        page: String::new(),
+        contests: Vec::new(),
+        ranks: Vec::new(),
+    };
     bench.say(&format!(
         "# Figures\n\nBuild: {}  \n{}",
         headline::VERSION,
@@ -329,22 +334,17 @@ pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
         }
     }
     bench.summarise();
-    bench.say(&format!("Measured in {:.0} s.\n", began.elapsed().as_secs_f64()));
-    runner::publish(args.bench.report.as_deref(), "figures", &bench.page, &bench.contests)?;
+    bench.say(&format!("Measured in {:.0} s.\n", runner.began.elapsed().as_secs_f64()));
+    runner.publish("figures", &bench.page, &bench.contests)?;
     failed.map_or(Ok(()), Err)
 }
 
-impl Bench<'_> {
+impl Figures<'_> {
     /// Prints a paragraph, and keeps it for the report.
     fn say(&mut self, text: &str) {
         println!("{text}");
         self.page.push_str(text);
         self.page.push('\n');
-    }
-
-    /// Announces a step, outside the report.
-    fn progress(&self, step: &str) {
-        eprintln!("{:.1} min  {step}", self.began.elapsed().as_secs_f64() / 60.0);
     }
 
     /// A title, and what is measured in a sentence or two.
@@ -378,11 +378,6 @@ impl Bench<'_> {
     fn duration(&self) -> Duration {
         Duration::from_secs(self.args.bench.duration)
     }
-
-    /// `--core N` of the load generator, or nothing.
-    fn pin(&self) -> String {
-        self.args.bench.client().map(|core| format!(" --core {core}")).unwrap_or_default()
-    }
 }
 
 /// How long a checkpoint may keep a figure waiting.
@@ -399,18 +394,9 @@ fn published(member: &Member) -> Result<Metrics, BenchError> {
 
 /// Waits until everything that `member` acknowledged is in its tree, then reads its counters.
 fn settled(member: &Member) -> Result<Metrics, BenchError> {
-    let began = Instant::now();
-    loop {
+    poll("waiting for a checkpoint", SETTLE_TIMEOUT, Duration::ZERO, || {
         let metrics = published(member)?;
         let overlay = metrics.shard("overlay_active_bytes") + metrics.shard("overlay_frozen_bytes");
-        if overlay == 0.0 {
-            return Ok(metrics);
-        }
-        if began.elapsed() > SETTLE_TIMEOUT {
-            return Err(BenchError::Io {
-                what: "waiting for a checkpoint",
-                source: std::io::ErrorKind::TimedOut.into(),
-            });
-        }
-    }
+        Ok((overlay == 0.0).then_some(metrics).ok_or(format!("{overlay} bytes are in the overlay")))
+    })
 }

@@ -8,7 +8,7 @@ use crate::error::BenchError;
 use crate::fleet::{Member, Place, Store};
 use crate::workload::WorkloadName;
 
-use super::{Bench, published};
+use super::{Figures, published};
 
 /// Seconds between checkpoints: every measurement meets some.
 const CHECKPOINT_SECONDS: &str = "2";
@@ -20,7 +20,7 @@ const LOG_SLACK: f64 = 2.0;
 const OF_PEAK: f64 = 0.5;
 
 /// p99.9 and pauses at half of the peak.
-pub(super) fn open_loop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn open_loop(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin(
         "Open loop at half of the peak, with checkpoints and without",
         "Latency counts from the intended start. `--checkpoint off` exists for this control alone. \
@@ -77,7 +77,7 @@ pub(super) fn open_loop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// Half of what a closed loop reaches, and how many bytes a second the log takes at that rate.
-fn half_of_peak(bench: &mut Bench<'_>, words: &str) -> Result<(u64, f64), BenchError> {
+fn half_of_peak(bench: &mut Figures<'_>, words: &str) -> Result<(u64, f64), BenchError> {
     let args = &bench.args.bench;
     let member = Member::start(&Store::Forebay, "peak", &args.place())?;
     args.fill(&member)?;

@@ -6,10 +6,10 @@ use crate::error::BenchError;
 use crate::fleet::Store;
 use crate::workload::WorkloadName;
 
-use super::Bench;
+use super::Figures;
 
 /// Puts that are on the device before they are acknowledged.
-pub(super) fn puts(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn puts(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin(
         "Durable puts",
         "Every store acknowledges a write when the device has it: valkey and redis with `appendfsync always`, \
@@ -19,7 +19,7 @@ pub(super) fn puts(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// Gets of what is in memory.
-pub(super) fn gets(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn gets(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin(
         "Cached gets",
         "All records are in memory. The floor answers every frame with 48 bytes at once.",
@@ -28,14 +28,14 @@ pub(super) fn gets(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// Puts that a majority of three nodes has on its devices.
-pub(super) fn replicated_puts(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn replicated_puts(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin("Replicated puts", "Each store's three processes share one core.");
     let stores = [Store::Etcd3, Store::Forebay3, Store::Forebay3Tls];
     compare(bench, &small(bench), "replicated ", &stores, &[(WorkloadName::Puts, 1)])
 }
 
 /// The stores that developers run in place of DynamoDB.
-pub(super) fn api(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn api(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin(
         "The DynamoDB API",
         "Plain HTTP. Both stores have their data on disk, and `forebay dev` has three replicas.",
@@ -45,11 +45,15 @@ pub(super) fn api(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// With fewer records, for peers that load slowly.
-fn small(bench: &Bench<'_>) -> BenchArgs {
+fn small(bench: &Figures<'_>) -> BenchArgs {
     BenchArgs { records: bench.args.bench.records.min(20_000), ..bench.args.bench.clone() }
 }
 
-fn against(bench: &mut Bench<'_>, workload: WorkloadName, floor: Store) -> Result<(), BenchError> {
+fn against(
+    bench: &mut Figures<'_>,
+    workload: WorkloadName,
+    floor: Store,
+) -> Result<(), BenchError> {
     let (args, stores) = (bench.args, [Store::Valkey, Store::Redis, Store::Forebay, floor]);
     let loads = Vec::from_iter(args.depths.iter().map(|depth| (workload, *depth)));
     compare(bench, &args.bench, "", &stores, &loads)
@@ -57,7 +61,7 @@ fn against(bench: &mut Bench<'_>, workload: WorkloadName, floor: Store) -> Resul
 
 /// Measures the stores under each workload at its depth. Titles begin with `prefix`.
 fn compare(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     args: &BenchArgs,
     prefix: &str,
     stores: &[Store],

@@ -19,7 +19,7 @@ use crate::error::BenchError;
 use crate::fleet::{Member, Store};
 use crate::report::json::Report;
 
-use super::{Bench, published, settled};
+use super::{Figures, published, settled};
 
 /// Numbers of items.
 const SIZES: [u64; 3] = [1000, 100_000, 10_000_000];
@@ -29,7 +29,7 @@ const KEY_BYTES: u64 = 24;
 const CHECKPOINT_SECONDS: &str = "10";
 
 /// Throughput and amplification at each size.
-pub(super) fn scale(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn scale(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let args = &bench.args.bench;
     let memory = format!("{}MiB", bench.args.scale_memory_mib);
     bench.begin(
@@ -57,7 +57,11 @@ pub(super) fn scale(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     for &items in SIZES.iter().filter(|&&items| items <= bench.args.scale_max) {
         let member = Member::start(&Store::Forebay, "forebay", &place)?;
         commands.push(member.command.clone());
-        let data = format!("--records {items} --value-bytes {}{}", args.value_bytes, bench.pin());
+        let data = format!(
+            "--records {items} --value-bytes {}{}",
+            args.value_bytes,
+            bench.args.bench.pin()
+        );
         let empty = published(&member)?;
         let words = format!("load --target {} {data}", member.url);
         commands.push(contest::shown(&words));

@@ -1,7 +1,7 @@
 //! `figures --only sparse-puts`: small durable Puts all over a table that is larger than memory, and that table's
 //! size, compared with RocksDB in a steady state.
 
-use super::Bench;
+use super::Figures;
 use super::lsm::{self, Variant};
 use super::steady::{self, Data, Outcome, Run};
 use crate::compare::contest;
@@ -11,7 +11,7 @@ use crate::generator::KEY_BYTES;
 
 const VALUE_BYTES: usize = 100;
 
-pub(super) fn sparse_puts(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn sparse_puts(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (args, memory_mib) = (&bench.args.bench, bench.args.memory_mib);
     let data @ Data { records, record_bytes } =
         Data::beyond_memory(bench, (KEY_BYTES + VALUE_BYTES) as f64);
@@ -36,7 +36,7 @@ pub(super) fn sparse_puts(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 
 /// Loads a new node, and runs it to a steady state.
 fn measure(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     name: &'static str,
     place: &Place,
     data: Data,
@@ -46,7 +46,7 @@ fn measure(
     let table = format!(
         "--target {} --records {records} --value-bytes {VALUE_BYTES}{}",
         member.url,
-        bench.pin()
+        bench.args.bench.pin()
     );
     let load = format!("load {table}");
     let run = format!(
@@ -54,7 +54,7 @@ fn measure(
         args.connections, args.duration
     );
     bench.say_commands([&member.command, &contest::shown(&load), &contest::shown(&run)]);
-    bench.progress(&format!("{name}: loading {records} records"));
+    bench.runner.log(&format!("{name}: loading {records} records"));
     contest::load(&load)?;
     let replica = Vec::from_iter(member.pids().zip(member.dir().map(ToOwned::to_owned)));
     steady::run(bench, name, data, &replica, |seed| {

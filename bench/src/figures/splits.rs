@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use forebay_core::key::partition_hash;
 use forebay_launcher::metrics::Metrics;
 
-use super::Bench;
+use super::Figures;
 use super::fixed_rate::{Answers, FixedRatePuts, in_key_order, key_of};
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, bytes, whole};
@@ -31,11 +31,9 @@ use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::generator::{KEY_BYTES, Plan};
 use crate::run::loading::{self, LoadJob};
-use crate::runner;
 use crate::runner::gap::{Gaps, millis};
 use crate::runner::observe;
 use crate::runner::tables::{connect, create, create_first, refused, routes, target};
-use crate::workload::Sizes;
 
 const TABLE: &str = "splits";
 const OTHER: &str = "beside";
@@ -78,7 +76,7 @@ struct SplitResult {
 }
 
 /// Gaps of the halves and of a neighbour, split after split.
-pub(super) fn splits(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn splits(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let size = (bench.args.split_gigabytes * 1e9) as u64;
     let memory_mib = (size / TIMES).div_ceil(1 << 20).max(MEMORY_MIB_MIN);
     bench.begin_cluster(
@@ -95,14 +93,13 @@ pub(super) fn splits(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let shape = Shape { memory_mib, ..Shape::default() };
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
     bench.say_commands(cluster.commands());
-    let runtime = runner::runtime(2)?;
-    let table = runtime.block_on(create_first(&cluster, TABLE, 1))?;
+    let table = bench.runner.block_on(create_first(&cluster, TABLE, 1))?;
     let seed = table.description().hash_seed;
     let records = in_key_order((size / RECORD_BYTES).max(1 << 10), &seed);
     let seconds = load(&cluster, &records)?;
     bench.say(&format!("Loaded {} records in {seconds:.0} s.\n", whole(records.len() as f64)));
     let (divided, failed, first) =
-        runtime.block_on(divide_all(&cluster, &records, &seed, bench.args.splits))?;
+        bench.runner.block_on(divide_all(&cluster, &records, &seed, bench.args.splits))?;
     bench.say(&page(&divided));
     let first = first.map_or_else(String::new, |words| format!(" The first: {words}."));
     let named = if failed > 0 { "**" } else { "" };
@@ -111,20 +108,18 @@ pub(super) fn splits(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 fn load(cluster: &Cluster, records: &Arc<[u64]>) -> Result<f64, BenchError> {
-    let order = LoadJob {
-        plan: Plan::plain(LOAD_CONNECTIONS, LOAD_DEPTH),
-        records: records.len() as u64,
-        sizes: Sizes::Fixed(VALUE_BYTES as usize),
-        seed: 1,
-        proofs: None,
-        sequence: Some(Arc::clone(records)),
-    };
+    let plain = LoadJob::plain(
+        Plan::plain(LOAD_CONNECTIONS, LOAD_DEPTH),
+        records.len() as u64,
+        VALUE_BYTES,
+    );
+    let order = LoadJob { sequence: Some(Arc::clone(records)), ..plain };
     eprintln!("loading {} records", order.records);
     loading::load_told(&target(cluster, TABLE)?, &order)
 }
 
 /// What is measured on.
-struct Trial<'a> {
+struct Splitter<'a> {
     cluster: &'a Cluster,
     records: &'a [u64],
     seed: &'a [u8; 16],
@@ -156,7 +151,7 @@ async fn divide_all(
     let other_group = other.description().partitions[0].group.0;
     let (due, failed, first_failure) = (Vec::new(), 0, None);
     let mut trial =
-        Trial { cluster, records, seed, pulses, other_group, due, failed, first_failure };
+        Splitter { cluster, records, seed, pulses, other_group, due, failed, first_failure };
     let mut divided = Vec::new();
     let mut stretches: Vec<Range<usize>> = std::iter::once(0..records.len()).collect();
     for number in 1..=splits {
@@ -170,14 +165,14 @@ async fn divide_all(
         divided.push(one);
         stretches.splice(index..=index, [whole.start..middle, middle..whole.end]);
     }
-    let Trial { pulses, failed, first_failure, .. } = trial;
+    let Splitter { pulses, failed, first_failure, .. } = trial;
     for pulse in pulses {
         pulse.end().await;
     }
     Ok((divided, failed, first_failure))
 }
 
-impl Trial<'_> {
+impl Splitter<'_> {
     /// Divides the partition of these records before the one at `middle`.
     async fn divide(
         &mut self,
@@ -186,8 +181,8 @@ impl Trial<'_> {
     ) -> Result<SplitResult, BenchError> {
         self.pulses[0].aim(whole.clone());
         let leader = self.leader_of(whole.start)?;
-        observe::make_leader(self.cluster, self.other_group, leader, PATIENCE).await?;
-        self.fill(leader).await?;
+        observe::make_leader(self.cluster, self.other_group, leader, PATIENCE)?;
+        self.fill(leader)?;
         self.take();
         tokio::time::sleep(CALM).await;
         let nodes = self.cluster.metrics()?;
@@ -249,8 +244,8 @@ impl Trial<'_> {
 
     /// Waits until every node has the checkpoint that a split waits for, and the leader's memory for new writes is half
     /// full.
-    async fn fill(&self, leader: usize) -> Result<(), BenchError> {
-        observe::poll("waiting for checkpoints", Instant::now() + PATIENCE, LOOK, async || {
+    fn fill(&self, leader: usize) -> Result<(), BenchError> {
+        observe::poll("waiting for checkpoints", PATIENCE, LOOK, || {
             let nodes = self.cluster.metrics()?;
             let number = |node: &Metrics| node.shard("checkpoint_number");
             let waits = nodes.iter().zip(&self.due).any(|(node, due)| number(node) < *due);
@@ -261,7 +256,6 @@ impl Trial<'_> {
             let numbers: Vec<f64> = nodes.iter().map(number).collect();
             Ok(Err(format!("checkpoints {numbers:?}, memory {:.0} % full", full * 100.0)))
         })
-        .await
     }
 }
 

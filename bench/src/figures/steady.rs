@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use super::Bench;
+use super::Figures;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, whole};
 use crate::engines::disk_bytes;
@@ -43,14 +43,14 @@ pub(super) struct Data {
 
 impl Data {
     /// Enough records for `--times-cache` times the memory.
-    pub(super) fn beyond_memory(bench: &Bench<'_>, record_bytes: f64) -> Data {
+    pub(super) fn beyond_memory(bench: &Figures<'_>, record_bytes: f64) -> Data {
         let total_bytes = bench.args.times_cache * (bench.args.memory_mib << 20) as f64;
         Data { records: (total_bytes / record_bytes).ceil() as u64, record_bytes }
     }
 }
 
 /// The name and place of each `forebay` binary to measure: first that of `--against`, if it is given.
-pub(super) fn binaries(bench: &Bench<'_>, place: Place) -> Vec<(&'static str, Place)> {
+pub(super) fn binaries(bench: &Figures<'_>, place: Place) -> Vec<(&'static str, Place)> {
     let other = bench.args.against.as_ref().map(|it| ("forebay-other", place.of_program(it)));
     other.into_iter().chain([("forebay", place)]).collect()
 }
@@ -170,7 +170,7 @@ impl Run {
 ///
 /// A replica is a process and its directory. `load` sends one window's Puts with the given seed.
 pub(super) fn run(
-    bench: &Bench<'_>,
+    bench: &Figures<'_>,
     store: &'static str,
     data: Data,
     replicas: &[(u32, PathBuf)],
@@ -205,7 +205,7 @@ pub(super) fn run(
         windows.push(window);
         let (not_steady, [written, read, _, files]) =
             (obstacle(&windows, data.records), cells(window.costs()));
-        bench.progress(&format!(
+        bench.runner.log(&format!(
             "{store}: {} Puts/s, {written} written, {read} read, files {files}; {}.{}",
             whole(window.rate()),
             not_steady.as_deref().unwrap_or("steady"),
@@ -240,7 +240,7 @@ fn factor(value: f64) -> String {
 
 /// Adds the results to the page, and writes every window into the JSON file `file`. Forebay's run is the last.
 pub(super) fn report(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     file: &str,
     data: Data,
     runs: &[Run],

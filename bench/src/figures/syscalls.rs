@@ -6,10 +6,10 @@ use crate::error::BenchError;
 use crate::fleet::{Member, Store};
 use crate::workload::WorkloadName;
 
-use super::{Bench, published};
+use super::{Figures, published};
 
 /// io_uring_enter by requests, and submissions and completions beside it.
-pub(super) fn syscalls(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn syscalls(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     bench.begin(
         "System calls for each request",
         "`io_uring_enter` is the only system call of a shard once it serves; its ring counts it, \

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Bench, published};
+use super::{Figures, published};
 use crate::compare::contest;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, micros, whole};
@@ -53,7 +53,7 @@ impl Loaded {
 }
 
 /// One table of `--table-records`, on a node with the default memory.
-pub(super) fn large_table(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn large_table(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (records, args) = (bench.args.table_records, &bench.args.bench);
     bench.begin(
         "Saturated Puts on a large table",
@@ -83,7 +83,7 @@ pub(super) fn large_table(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// A fresh node with `--memory-mib` for each table size.
-pub(super) fn table_size(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn table_size(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (memory_mib, args) = (bench.args.memory_mib, &bench.args.bench);
     let setting = format!(
         "One node with {memory_mib} MiB, records of {VALUE_BYTES} B, uniform Puts on {} connections",
@@ -114,13 +114,13 @@ pub(super) fn table_size(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 
 /// Loads a node of each binary, the other one first, and measures them in turns.
 fn measure(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     place: &Place,
     records: u64,
     keep: Option<&Path>,
 ) -> Result<Vec<Loaded>, BenchError> {
     let args = &bench.args.bench;
-    let data = format!("--records {records} --value-bytes {VALUE_BYTES}{}", bench.pin());
+    let data = format!("--records {records} --value-bytes {VALUE_BYTES}{}", bench.args.bench.pin());
     let other = bench.args.against.clone().map(|path| Store::Other(Box::new(Store::Forebay), path));
     let (mut nodes, mut commands) = (Vec::new(), Vec::new());
     for store in other.into_iter().chain([Store::Forebay]) {

@@ -34,11 +34,11 @@ use tokio::runtime::Runtime;
 
 use crate::amount::{count, count32, seconds};
 use crate::error::BenchError;
+use crate::fleet;
 use crate::fleet::site::{self, Site, ZONES};
-use crate::fleet::{self, process};
 use crate::interrupt;
 use crate::report::json::{write_json, write_text};
-use crate::runner;
+use crate::runner::Runner;
 use crate::transfers::Load;
 use results::{Injected, Results};
 use schedule::{Fault, Kind};
@@ -140,8 +140,7 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         std::fs::create_dir_all(dir).map_err(|source| BenchError::report_file(dir, source))?;
     }
     site::isolate()?;
-    process::end_all_on_interrupt()?;
-    let runtime = runner::runtime(1)?;
+    let runtime = Runner::start(1, None)?.runtime;
     if let Some(kinds) = &args.losses {
         return losses::run(&runtime, &args.data_dir, kinds, seed);
     }

@@ -30,23 +30,23 @@ mod tests;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use forebay_net::client::Table;
+use forebay_net::ring;
 
 use crate::amount::{bytes, count, count32, gigabytes, mib, seconds};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{Place, share_cores};
 use crate::protocols::forebay::Forebay;
 use crate::run::loading::{self, LOAD_INTERVAL_MILLIS, LoadJob};
 use crate::runner::load::Load;
-use crate::runner::{self, observe, tables};
-use crate::sys::{self, Hardware};
-use crate::workload::{Distribution, Sizes};
-use foreground::{Foreground, Window, plan};
-use report::{LedgerResult, Results, Settings};
+use crate::runner::testbed::{RECOVERY_MAX, Testbed};
+use crate::runner::{self, Host, Runner, observe, tables};
+use crate::workload::Distribution;
+use foreground::{AFTER, BEFORE, DEAD, plan};
+use report::{LedgerResult, Results, Row, Settings};
 use steps::Steps;
 
 /// The table's name, and the cluster's in messages.
@@ -59,10 +59,6 @@ const LOAD_CONNECTIONS: u32 = 16;
 const LOAD_DEPTH: u32 = 16;
 /// Of the foreground.
 const CONNECTIONS: u32 = 16;
-/// How long members may take to hold the same after the load.
-const SETTLE_MAX: Duration = Duration::from_secs(300);
-/// How long a leader may take to be found.
-const LEADER_MAX: Duration = Duration::from_secs(30);
 /// Keys of the ledger.
 const LEDGER_KEYS: u32 = 512;
 /// Of values in the ledger.
@@ -220,7 +216,7 @@ impl HealArgs {
 
 /// `forebay-bench heal`.
 pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
-    end_all_on_interrupt()?;
+    let runner = Runner::start(2, args.report.as_deref())?;
     let core = args.server_core.and_then(|core| share_cores(Some(core), None).0);
     let place = Place::at(&args.data_dir, core);
     let shape = Shape {
@@ -230,12 +226,10 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
         ..Shape::default()
     };
     let cluster = Cluster::start_of(NAME, &place, &shape)?;
-    let runtime = runner::runtime(2)?;
     let target = tables::target(&cluster, TABLE)?;
     let loaded_seconds = fill(args, &target)?;
     let mut results = Results {
-        hardware: Hardware::here().line(),
-        disk: sys::device_of(&args.data_dir),
+        host: Host::here(&args.data_dir),
         commands: cluster.commands().to_vec(),
         settings: args.settings(),
         loaded_seconds,
@@ -246,119 +240,89 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
         first_error: None,
         ledger: LedgerResult::default(),
     };
-    let ended = runtime.block_on(run(args, cluster, &target, &mut results));
+    let ended = runner.block_on(run(args, &runner, cluster, &target, &mut results));
     // What was measured before an error is worth seeing.
-    let page = results.markdown();
-    println!("{page}");
-    runner::publish(args.report.as_deref(), "heal", &page, &results)?;
+    runner.report("heal", &results.markdown(), &results)?;
     ended?;
     runner::require_no_loss(&results.ledger.verdict)
 }
 
 /// Writes every record once; how many seconds that took.
 fn fill(args: &HealArgs, target: &Arc<Forebay>) -> Result<f64, BenchError> {
-    let order = LoadJob {
-        plan: crate::generator::Plan {
-            interval_millis: LOAD_INTERVAL_MILLIS,
-            ..plan(args, LOAD_CONNECTIONS, LOAD_DEPTH)
-        },
-        records: args.records(),
-        sizes: Sizes::Fixed(args.value_bytes as usize),
-        seed: 1,
-        proofs: None,
-        sequence: None,
+    let plan = crate::generator::Plan {
+        interval_millis: LOAD_INTERVAL_MILLIS,
+        ..plan(args, LOAD_CONNECTIONS, LOAD_DEPTH)
     };
+    let order = LoadJob::plain(plan, args.records(), args.value_bytes);
     eprintln!("loading {} records, {} GB", order.records, args.gigabytes());
     loading::load_told(target, &order)
 }
 
-/// What is measured on.
-struct Bench<'a> {
-    args: &'a HealArgs,
-    cluster: Cluster,
-    group: u64,
-    table: Table,
-    began: Instant,
-}
-
 async fn run(
     args: &HealArgs,
+    runner: &Runner,
     cluster: Cluster,
     target: &Arc<Forebay>,
     results: &mut Results,
 ) -> Result<(), BenchError> {
     let table = tables::open(&cluster, TABLE).await?;
-    let group = table.description().partitions[0].group.0;
-    observe::until_equal(&cluster, group, SETTLE_MAX).await?;
-    let mut bench = Bench { args, cluster, group, table, began: Instant::now() };
-    bench.say("loaded; starting the foreground load");
-    let load = Load::new(LEDGER_KEYS, LEDGER_VALUE_BYTES);
+    let mut testbed = Testbed::new(cluster, table, Load::new(LEDGER_KEYS, LEDGER_VALUE_BYTES));
+    testbed.until_equal()?;
+    runner.log("loaded; starting the foreground load");
     // A key that is overwritten would hide a write that the rebuild has lost.
-    load.grow(args.case != Case::Loss);
-    let writing = load.begin(&bench.table, LEDGER_RATE);
-    let foreground = Foreground::begin(args, target, args.records());
-    let measured = bench.windows(&foreground, results).await;
-    let ended = foreground.end()?;
-    let log = writing.end().await;
-    results.windows = ended.windows;
-    results.rows = ended.rows;
-    results.first_error = ended.first_error;
+    testbed.load.grow(args.case != Case::Loss);
+    let (writing, began) = (testbed.load.begin(&testbed.table, LEDGER_RATE), ring::now());
+    let foreground = foreground::begin(args, target, &runner.windows, began);
+    let measured = measure(args, runner, &mut testbed, results);
+    let spans = runner.windows.spans(ring::now());
+    let recording = foreground.end()?;
+    let writes = writing.end().await.writes;
+    results.windows = foreground::results(&recording, &spans);
+    results.rows = recording.rows.into_iter().map(Row::of).collect();
+    results.first_error = recording.first_error;
     measured?;
     if let Some(rebuilt) = results.rebuilt {
-        observe::make_leader(&bench.cluster, group, rebuilt.node - 1, LEADER_MAX).await?;
+        observe::make_leader(&testbed.cluster, testbed.group, rebuilt.node - 1, RECOVERY_MAX)?;
     }
-    results.ledger = LedgerResult {
-        acknowledged: log.successes.len() as u64,
-        unknown: log.unknown,
-        refused: log.refused,
-        not_asked: log.not_asked,
-        first_refusal: log.first_refusal,
-        verdict: load.verify(&bench.table).await,
-    };
-    runner::keep_evidence(&results.ledger.verdict, &bench.cluster);
+    results.ledger = LedgerResult { writes, verdict: testbed.load.verify(&testbed.table).await };
+    runner::keep_evidence(&results.ledger.verdict, &testbed.cluster);
     Ok(())
 }
 
-impl Bench<'_> {
-    fn say(&self, words: &str) {
-        eprintln!("{:>6.1} s  {words}", self.began.elapsed().as_secs_f64());
-    }
-
-    /// One window after the other.
-    async fn windows(
-        &mut self,
-        foreground: &Foreground,
-        results: &mut Results,
-    ) -> Result<(), BenchError> {
-        tokio::time::sleep(WARM_UP).await;
-        foreground.mark(Window::Before);
-        tokio::time::sleep(Duration::from_secs(self.args.before)).await;
-        let leader = observe::leader(&self.cluster, self.group, LEADER_MAX).await?;
-        let members = observe::members(&self.cluster, self.group)?;
-        let follower = members.iter().map(|(node, _)| *node).find(|node| *node != leader);
-        let victim = match self.args.victim {
-            Victim::Leader => leader,
-            Victim::Follower => follower.expect("a group of three has followers"),
-        };
-        match self.args.case {
-            Case::Loss => {
-                foreground.mark(Window::Dead);
-                let killed = Instant::now();
-                self.cluster.kill(victim);
-                let what = if victim == leader { "the leader" } else { "a follower" };
-                self.say(&format!("node {}, {what}, is killed", victim + 1));
-                results.steps = steps::follow(self, victim, killed, foreground).await?;
-            }
-            Case::Restart => {
-                results.rebuilt = Some(rebuild::restart(self, victim, foreground).await?)
-            }
-            Case::Drain => results.rebuilt = Some(rebuild::drain(self, victim, foreground)?),
+/// Goes through the windows, and injects the fault.
+fn measure(
+    args: &HealArgs,
+    runner: &Runner,
+    testbed: &mut Testbed,
+    results: &mut Results,
+) -> Result<(), BenchError> {
+    sleep(WARM_UP);
+    runner.windows.begin(BEFORE);
+    sleep(Duration::from_secs(args.before));
+    let leader = testbed.leader()?;
+    let follower = testbed.members()?.iter().map(|(node, _)| *node).find(|node| *node != leader);
+    let victim = match args.victim {
+        Victim::Leader => leader,
+        Victim::Follower => follower.expect("a group of three has followers"),
+    };
+    match args.case {
+        Case::Loss => {
+            runner.windows.begin(DEAD);
+            let killed = Instant::now();
+            testbed.cluster.kill(victim);
+            let what = if victim == leader { "the leader" } else { "a follower" };
+            runner.log(&format!("node {}, {what}, is killed", victim + 1));
+            results.steps = steps::follow(runner, testbed, victim, killed, args.copy_max())?;
         }
-        if let Some(rebuilt) = results.rebuilt {
-            self.say(&format!("three complete replicas after {:.1} s", rebuilt.seconds));
+        Case::Restart => {
+            results.rebuilt = Some(rebuild::restart(runner, testbed, victim, args.absent)?)
         }
-        foreground.mark(Window::After);
-        tokio::time::sleep(Duration::from_secs(self.args.after)).await;
-        Ok(())
+        Case::Drain => results.rebuilt = Some(rebuild::drain(runner, testbed, victim)?),
     }
+    if let Some(rebuilt) = results.rebuilt {
+        runner.log(&format!("three complete replicas after {:.1} s", rebuilt.seconds));
+    }
+    runner.windows.begin(AFTER);
+    sleep(Duration::from_secs(args.after));
+    Ok(())
 }

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::Bench;
-use super::foreground::{Foreground, Window};
+use super::foreground::{COPYING, DEAD};
 use crate::error::BenchError;
+use crate::runner::Runner;
 use crate::runner::observe::{self, Seen};
+use crate::runner::testbed::Testbed;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Between two lines of progress.
@@ -25,22 +26,23 @@ pub(super) struct Rebuilt {
 }
 
 /// Kills the node, starts it again after `--absent`, and waits until its replica is complete.
-pub(super) async fn restart(
-    bench: &mut Bench<'_>,
+pub(super) fn restart(
+    runner: &Runner,
+    testbed: &mut Testbed,
     node: usize,
-    foreground: &Foreground,
+    absent_s: u64,
 ) -> Result<Rebuilt, BenchError> {
-    foreground.mark(Window::Dead);
-    bench.cluster.kill(node);
-    bench.say(&format!("node {} is killed", node + 1));
-    tokio::time::sleep(Duration::from_secs(bench.args.absent)).await;
-    foreground.mark(Window::Copying);
+    runner.windows.begin(DEAD);
+    testbed.cluster.kill(node);
+    runner.log(&format!("node {} is killed", node + 1));
+    std::thread::sleep(Duration::from_secs(absent_s));
+    runner.windows.begin(COPYING);
     let (returned, mut chosen_slot) = (Instant::now(), u64::MAX);
-    bench.cluster.run(node)?;
-    bench.say(&format!("node {} is back", node + 1));
+    testbed.cluster.run(node)?;
+    runner.log(&format!("node {} is back", node + 1));
     let mut said = returned;
     loop {
-        let seen = observe::members(&bench.cluster, bench.group)?;
+        let seen = testbed.members()?;
         if is_complete(&seen, node, chosen_slot) {
             return Ok(Rebuilt { node: node + 1, seconds: returned.elapsed().as_secs_f64() });
         }
@@ -50,9 +52,9 @@ pub(super) async fn restart(
             .map_or(u64::MAX, |(_, leader)| leader.chosen_slot);
         if said.elapsed() >= PROGRESS {
             said = Instant::now();
-            bench.say(&observe::in_words(&seen));
+            runner.log(&observe::in_words(&seen));
         }
-        tokio::time::sleep(LOOK).await;
+        std::thread::sleep(LOOK);
     }
 }
 
@@ -66,19 +68,19 @@ pub(super) fn is_complete(seen: &[(usize, Seen)], node: usize, chosen_slot: u64)
 
 /// Drains the node, and waits until it is empty.
 pub(super) fn drain(
-    bench: &Bench<'_>,
+    runner: &Runner,
+    testbed: &Testbed,
     node: usize,
-    foreground: &Foreground,
 ) -> Result<Rebuilt, BenchError> {
     let holders = || {
-        let seen = observe::members(&bench.cluster, bench.group);
+        let seen = testbed.members();
         seen.map(|seen| seen.into_iter().map(|(node, _)| node).collect::<Vec<_>>())
     };
     let before = holders()?;
-    foreground.mark(Window::Copying);
-    bench.say(&format!("node {} is being drained", node + 1));
+    runner.windows.begin(COPYING);
+    runner.log(&format!("node {} is being drained", node + 1));
     let began = Instant::now();
-    bench.cluster.admin(["drain", &bench.cluster.natives()[node].to_string()])?;
+    testbed.cluster.admin(["drain", &testbed.cluster.natives()[node].to_string()])?;
     let seconds = began.elapsed().as_secs_f64();
     let new = holders()?.into_iter().find(|node| !before.contains(node));
     let words = "no other node has taken the replica".to_owned();

@@ -5,13 +5,14 @@ use std::fmt::Write as _;
 use forebay_launcher::ledger::Verdict;
 use serde::Serialize;
 
-use super::foreground::Window;
 use super::rebuild::Rebuilt;
 use super::steps::Steps;
 use super::{Case, Victim};
 use crate::compare::table::{Table, whole};
 use crate::generator::{Cause, Interval};
-use crate::report::LatencySummary;
+use crate::report::{IntervalRow, LatencySummary};
+use crate::runner::Host;
+use crate::runner::load::Writes;
 use crate::workload::OpKind;
 
 /// A log replica is to be in place so many seconds after detection.
@@ -19,7 +20,7 @@ const REPLACED_AIM_S: f64 = 2.0;
 /// p99.9 while the group heals is to be so many times that before, at most.
 const TAIL_AIM: f64 = 2.0;
 /// Name of both windows of a heal together.
-const HEALING: &str = "healing";
+pub(super) const HEALING: &str = "healing";
 const KINDS: [OpKind; 2] = [OpKind::Get, OpKind::Put];
 
 /// What was asked for.
@@ -42,7 +43,7 @@ pub(super) struct Settings {
 /// The foreground in one interval.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Row {
-    pub(super) window: Window,
+    pub(super) window: String,
     /// The interval's end, since the foreground's begin.
     pub(super) t_s: f64,
     pub(super) ops: u64,
@@ -53,10 +54,9 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn of(window: Window, nanos: u64, interval: &Interval) -> Row {
-        let LatencySummary { p50_us, p99_us, max_us, .. } = LatencySummary::of(&interval.overall());
-        let (ops, errors) = (interval.successes(), interval.counters.errors_before_end());
-        Row { window, t_s: nanos as f64 / 1e9, ops, errors, p50_us, p99_us, max_us }
+    pub(super) fn of(row: IntervalRow) -> Row {
+        let IntervalRow { phase, t_s, ops, errors, p50_us, p99_us, max_us, .. } = row;
+        Row { window: phase, t_s, ops, errors, p50_us, p99_us, max_us }
     }
 }
 
@@ -77,23 +77,7 @@ pub(super) struct WindowResult {
 }
 
 impl WindowResult {
-    pub(super) fn of(window: Window, seconds: f64, interval: &Interval) -> WindowResult {
-        let name = match window {
-            Window::WarmUp => "warm-up",
-            Window::Before => "before",
-            Window::Dead => "dead",
-            Window::Copying => "copying",
-            Window::After => "after",
-        };
-        WindowResult::named(name, seconds, interval)
-    }
-
-    /// Both windows of a heal together.
-    pub(super) fn healing(seconds: f64, interval: &Interval) -> WindowResult {
-        WindowResult::named(HEALING, seconds, interval)
-    }
-
-    fn named(name: &str, seconds: f64, interval: &Interval) -> WindowResult {
+    pub(super) fn of(name: &str, seconds: f64, interval: &Interval) -> WindowResult {
         let mut latencies = Vec::new();
         for kind in KINDS {
             if let Some(histogram) = &interval.latencies[kind as usize] {
@@ -115,11 +99,6 @@ impl WindowResult {
         }
     }
 
-    /// Whether it is part of the heal.
-    pub(super) fn heals(&self) -> bool {
-        self.name == "dead" || self.name == "copying"
-    }
-
     fn latency(&self, kind: &str) -> Option<&LatencySummary> {
         self.latencies.iter().find(|(name, _)| name == kind).map(|(_, summary)| summary)
     }
@@ -128,19 +107,16 @@ impl WindowResult {
 /// The Puts with a ledger.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct LedgerResult {
-    pub(super) acknowledged: u64,
-    pub(super) unknown: u64,
-    pub(super) refused: u64,
-    pub(super) not_asked: u64,
-    pub(super) first_refusal: Option<String>,
+    #[serde(flatten)]
+    pub(super) writes: Writes,
     pub(super) verdict: Verdict,
 }
 
 /// Everything.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Results {
-    pub(super) hardware: String,
-    pub(super) disk: String,
+    #[serde(flatten)]
+    pub(super) host: Host,
     pub(super) commands: Vec<String>,
     pub(super) settings: Settings,
     pub(super) loaded_seconds: f64,
@@ -169,7 +145,8 @@ impl Results {
     pub(super) fn errors(&self) -> u64 {
         let windows = self.windows.iter().filter(|window| window.name != HEALING);
         let foreground: u64 = windows.map(|window| window.errors).sum();
-        foreground + self.ledger.unknown + self.ledger.refused + self.ledger.not_asked
+        let Writes { unknown, refused, not_asked, .. } = self.ledger.writes;
+        foreground + unknown + refused + not_asked
     }
 
     /// A page for people.
@@ -178,9 +155,8 @@ impl Results {
             &self.settings;
         let mib = |mib: Option<u64>| mib.map_or("not set".to_owned(), |mib| format!("{mib} MiB"));
         let mut page = format!(
-            "# Heal\n\nmachine: {}; {}  \n{nodes} nodes of {memory_mib} MiB; one group, {} records of {value_bytes} B values, {} GB, loaded in {:.0} s; snapshot_bytes_per_second {}; log size {}  \nforeground: {} operations per second on a fixed schedule, {puts_percent} % Puts, {} records, latency from the intended start\n\n```\n{}\n```\n\n",
-            self.hardware,
-            self.disk,
+            "# Heal\n\n{}  \n{nodes} nodes of {memory_mib} MiB; one group, {} records of {value_bytes} B values, {} GB, loaded in {:.0} s; snapshot_bytes_per_second {}; log size {}  \nforeground: {} operations per second on a fixed schedule, {puts_percent} % Puts, {} records, latency from the intended start\n\n```\n{}\n```\n\n",
+            self.host.line(),
             whole(*records as f64),
             self.settings.gigabytes,
             self.loaded_seconds,
@@ -303,7 +279,8 @@ impl Results {
             }
         }
         let errors = self.errors();
-        let LedgerResult { acknowledged, unknown, verdict, first_refusal, .. } = &self.ledger;
+        let LedgerResult { writes: Writes { acknowledged, unknown, first_refusal, .. }, verdict } =
+            &self.ledger;
         say(format!(
             "Failed operations, from the first window on: {errors} (the target is 0 if a follower \
              was killed)."

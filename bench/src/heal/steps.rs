@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use forebay_launcher::metrics::total;
 use serde::Serialize;
 
-use super::Bench;
-use super::foreground::{Foreground, Window};
+use super::foreground::COPYING;
 use crate::error::BenchError;
+use crate::runner::Runner;
 use crate::runner::observe::{self, Seen};
+use crate::runner::testbed::Testbed;
 
 /// Between two looks, until the log replica is in place.
 const LOOK: Duration = Duration::from_millis(50);
@@ -109,27 +110,28 @@ impl Steps {
 }
 
 /// Watches until the group is whole again.
-pub(super) async fn follow(
-    bench: &Bench<'_>,
+pub(super) fn follow(
+    runner: &Runner,
+    testbed: &Testbed,
     victim: usize,
     killed: Instant,
-    foreground: &Foreground,
+    copy_max: Duration,
 ) -> Result<Steps, BenchError> {
     let mut steps = Steps { victim: victim + 1, ..Steps::default() };
     let counters = || {
-        let nodes = bench.cluster.available_metrics();
+        let nodes = testbed.cluster.available_metrics();
         ["snapshot_served_bytes_total", "snapshots_given_up_total"].map(|name| total(&nodes, name))
     };
     let before = counters();
     let mut said = 0;
     loop {
-        let seen = observe::members(&bench.cluster, bench.group)?;
+        let seen = testbed.members()?;
         let at = killed.elapsed();
         let replaced = steps.log_replica_s.is_some();
         let whole = steps.look(&seen, at.as_secs_f64());
         if !replaced && steps.log_replica_s.is_some() {
-            foreground.mark(Window::Copying);
-            bench.say(&format!(
+            runner.windows.begin(COPYING);
+            runner.log(&format!(
                 "detected {:.2} s after the kill; a log replica on node {} {:.2} s later",
                 steps.detected_s.unwrap_or_default(),
                 steps.spare.unwrap_or_default(),
@@ -142,23 +144,23 @@ pub(super) async fn follow(
             && percent / 20 > said
         {
             said = percent / 20;
-            bench.say(&format!("{percent} % of {total} bytes copied"));
+            runner.log(&format!("{percent} % of {total} bytes copied"));
         }
         if whole {
             let after = counters();
             steps.served_bytes = (after[0] - before[0]).max(0.0) as u64;
             steps.given_up = (after[1] - before[1]).max(0.0) as u64;
-            bench.say(&format!("fully replicated again {:.1} s after the kill", at.as_secs_f64()));
+            runner.log(&format!("fully replicated again {:.1} s after the kill", at.as_secs_f64()));
             return Ok(steps);
         }
         let (patience, pause) = match steps.log_replica_s {
             None => (REPLACED_MAX, LOOK),
-            Some(_) => (bench.args.copy_max(), LOOK_LATER),
+            Some(_) => (copy_max, LOOK_LATER),
         };
         if at > patience {
             let words = format!("after {:.0} s, {}", at.as_secs_f64(), observe::in_words(&seen));
             return Err(BenchError::NotInTime { what: "waiting for the group to heal", words });
         }
-        tokio::time::sleep(pause).await;
+        std::thread::sleep(pause);
     }
 }

@@ -1,7 +1,5 @@
 //! Tests of the replacement steps, the latency ratios and the report.
 
-use forebay_launcher::ledger::Verdict;
-
 use super::report::{Results, WindowResult};
 use super::steps::Steps;
 use super::*;
@@ -60,7 +58,7 @@ fn a_replica_is_complete_only_when_it_has_caught_up_and_needs_no_snapshot() {
 fn window(name: &str, put_us: u64) -> WindowResult {
     let mut interval = Interval::new(|kind| kind == OpKind::Put, true);
     interval.latencies[OpKind::Put as usize].as_mut().unwrap().record(put_us * 1000).unwrap();
-    WindowResult { name: name.to_owned(), ..WindowResult::healing(1.0, &interval) }
+    WindowResult::of(name, 1.0, &interval)
 }
 
 #[test]
@@ -69,8 +67,7 @@ fn the_page_shows_what_was_reached_and_what_was_missed() {
     let cli = <crate::cli::Cli as clap::Parser>::try_parse_from(line.split_whitespace()).unwrap();
     let crate::cli::Command::Heal(args) = cli.command else { panic!("another command") };
     let mut results = Results {
-        hardware: "a machine".to_owned(),
-        disk: "a disk".to_owned(),
+        host: Host::default(),
         commands: vec!["forebay node".to_owned()],
         settings: args.settings(),
         loaded_seconds: 12.0,
@@ -85,7 +82,7 @@ fn the_page_shows_what_was_reached_and_what_was_missed() {
         windows: vec![window("before", 1000), window("healing", 1500)],
         rows: Vec::new(),
         first_error: None,
-        ledger: LedgerResult { verdict: Verdict::default(), ..LedgerResult::default() },
+        ledger: LedgerResult::default(),
     };
     let page = results.markdown();
     for words in ["6 nodes", "log replica on node 4", "0.20, reached", "1.50 times", "not seen"] {

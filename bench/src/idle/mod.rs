@@ -23,10 +23,8 @@ use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::process::end_all_on_interrupt;
 use crate::runner::observe::{ELECTIONS_MAX, until_led};
-use crate::runner::{self, tables};
-use crate::sys::{self, Hardware};
+use crate::runner::{Host, Runner, tables};
 use disturb::Recovery;
 
 /// Partitions of one table. Each table is made when the groups of those before it have leaders: what is
@@ -42,8 +40,6 @@ const CALM_MAX: Duration = Duration::from_secs(60);
 const CALM_MESSAGES_S: f64 = 300.0;
 /// Counters are published a few times a second.
 const PUBLISHED_AFTER: Duration = Duration::from_millis(600);
-/// How often a table that could not be made at once is tried again.
-const ATTEMPTS_MAX: u32 = 20;
 
 /// `forebay-bench idle`.
 #[derive(Clone, Debug, clap::Args)]
@@ -90,8 +86,8 @@ struct Counted {
 
 #[derive(Debug, Serialize)]
 struct Results {
-    hardware: String,
-    disk: String,
+    #[serde(flatten)]
+    host: Host,
     commands: Vec<String>,
     seconds: u64,
     made_in_s: f64,
@@ -101,31 +97,27 @@ struct Results {
 
 /// `forebay-bench idle`.
 pub(crate) fn idle(args: &IdleArgs) -> Result<(), BenchError> {
-    end_all_on_interrupt()?;
+    let runner = Runner::start(1, args.report.as_deref())?;
     let place = Place::at(&args.data_dir, None);
     let shape = Shape { memory_mib: args.memory_mib, ..Shape::default() };
     let mut cluster = Cluster::start_of("forebay3", &place, &shape)?;
-    let runtime = runner::runtime(1)?;
     std::thread::sleep(CALM);
     let none = count(&cluster, args.duration)?;
     let began = Instant::now();
-    runtime.block_on(make(&cluster, args.groups))?;
+    runner.block_on(make(&cluster, args.groups))?;
     let made_in_s = began.elapsed().as_secs_f64();
     calm(&cluster)?;
     let many = count(&cluster, args.duration)?;
     let disturbed = disturb::all(args, &mut cluster)?;
     let results = Results {
-        hardware: Hardware::here().line(),
-        disk: sys::device_of(&args.data_dir),
+        host: Host::here(&args.data_dir),
         commands: cluster.commands().to_vec(),
         seconds: args.duration,
         made_in_s,
         counted: vec![none, many],
         disturbed,
     };
-    let page = markdown(&results);
-    println!("{page}");
-    runner::publish(args.report.as_deref(), "idle", &page, &results)
+    runner.report("idle", &markdown(&results), &results)
 }
 
 /// Makes tables until there are so many groups, and waits until each has a leader.
@@ -134,18 +126,7 @@ async fn make(cluster: &Cluster, groups: u32) -> Result<(), BenchError> {
     let (mut made, began) = (0, Instant::now());
     while made < groups {
         let partitions = (groups - made).min(PARTITIONS_PER_TABLE);
-        let name = format!("idle{made}");
-        let mut attempts = 0;
-        loop {
-            match tables::create(&client, &name, partitions).await {
-                Ok(_) => break,
-                Err(error) if attempts == ATTEMPTS_MAX => return Err(error),
-                // The node may not have room for so many at once; and what exists is as good.
-                Err(_) if client.table(&name).await.is_ok() => break,
-                Err(_) => tokio::time::sleep(Duration::from_millis(500)).await,
-            }
-            attempts += 1;
-        }
+        tables::create_patiently(&client, &format!("idle{made}"), partitions).await?;
         made += partitions;
         if made.is_multiple_of(SAID_EVERY) || made == groups {
             eprintln!(
@@ -154,7 +135,7 @@ async fn make(cluster: &Cluster, groups: u32) -> Result<(), BenchError> {
             );
         }
         // The system group is one more.
-        until_led(cluster, made + 1, began).await?;
+        until_led(cluster, made + 1)?;
     }
     Ok(())
 }
@@ -220,9 +201,8 @@ fn markdown(results: &Results) -> String {
         ]);
     }
     format!(
-        "# Idle groups\n\nmachine: {}; {}  \nthree nodes, {} s each; messages count both directions: heartbeats and their responses, ten per second each way; the groups were created in {:.0} s\n\n```\n{}\n```\n\n{}\nIdle groups should add no messages, and no leader should change.\n{}",
-        results.hardware,
-        results.disk,
+        "# Idle groups\n\n{}  \nthree nodes, {} s each; messages count both directions: heartbeats and their responses, ten per second each way; the groups were created in {:.0} s\n\n```\n{}\n```\n\n{}\nIdle groups should add no messages, and no leader should change.\n{}",
+        results.host.line(),
         results.seconds,
         results.made_in_s,
         results.commands.join("\n"),
@@ -246,8 +226,7 @@ mod tests {
             leads_changed: 0.0,
         };
         let results = Results {
-            hardware: "a machine".to_owned(),
-            disk: "a disk".to_owned(),
+            host: Host::default(),
             commands: vec!["forebay node".to_owned()],
             seconds: 10,
             made_in_s: 25.0,

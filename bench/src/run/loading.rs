@@ -85,6 +85,12 @@ pub(crate) struct Done {
 }
 
 impl LoadJob {
+    /// Records with values of one length, in the order of their numbers, and without a ledger.
+    pub(crate) fn plain(plan: Plan, records: u64, value_bytes: u64) -> LoadJob {
+        let sizes = Sizes::Fixed(value_bytes as usize);
+        LoadJob { plan, records, sizes, seed: 1, proofs: None, sequence: None }
+    }
+
     /// How many records fall to this process.
     pub(crate) fn own_records(&self) -> u64 {
         let Share { first_thread, threads_all, .. } = self.plan.share();
@@ -290,8 +296,7 @@ mod tests {
                 let share = Share { first_thread, threads_all: 5, first_lane: 0, lanes_all: 5 };
                 let plan =
                     Plan { share: Some(share), threads, ..crate::run::workers::tests::plan() };
-                let (sizes, seed, proofs, sequence) = (Sizes::Fixed(1), 1, None, None);
-                LoadJob { plan, records, sizes, seed, proofs, sequence }.own_records()
+                LoadJob::plain(plan, records, 1).own_records()
             };
             assert_eq!(own(0, 2) + own(2, 2) + own(4, 1), records);
             assert_eq!(own(0, 5), records);

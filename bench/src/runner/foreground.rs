@@ -9,6 +9,7 @@
 //! An interval belongs to the window in which it ends, so latencies after a mark never count as
 //! before it.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
@@ -18,52 +19,104 @@ use forebay_net::ring;
 use crate::error::BenchError;
 use crate::generator::{self, Interval, Phase, Plan, Ramp, Shared};
 use crate::protocols::Target;
+use crate::report::raw::RawLogs;
+use crate::report::{IntervalRow, LatencySummary};
 use crate::workload::{Mixed, Shape, Source};
 
 /// Longer than any measurement.
 const LONGEST_SECONDS: u64 = 24 * 3600;
+/// What the rows and the raw logs call the time outside all windows.
+const BETWEEN: &str = "between";
+
+/// A window's name. None is the time between two windows.
+type Name = Option<&'static str>;
 
 /// When each window begins. Clones share the marks.
-#[derive(Clone, Debug)]
-pub(crate) struct Marks<W>(Arc<Mutex<Vec<(W, Nanos)>>>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Windows(Arc<Mutex<Vec<(Name, Nanos)>>>);
 
-impl<W: Copy> Marks<W> {
-    /// No window has begun yet.
-    pub(crate) fn new() -> Marks<W> {
-        Marks(Arc::default())
+impl Windows {
+    /// A window begins now, and the previous one ends.
+    pub(crate) fn begin(&self, name: &'static str) {
+        self.mark_at(Some(name), ring::now());
     }
 
-    /// A window begins now, and the previous one ends.
-    pub(crate) fn mark(&self, window: W) {
-        self.mark_at(window, ring::now());
+    /// The current window ends.
+    pub(crate) fn end(&self) {
+        self.mark_at(None, ring::now());
     }
 
     /// A window begins at a moment that may lie ahead, but not before an earlier mark.
-    pub(crate) fn mark_at(&self, window: W, from: Nanos) {
-        self.all().push((window, from));
+    pub(crate) fn mark_at(&self, name: Name, from: Nanos) {
+        self.all().push((name, from));
     }
 
-    /// The window at a moment; None before the first mark.
-    pub(crate) fn at(&self, at: Nanos) -> Option<W> {
-        self.all().iter().rev().find(|(_, from)| *from < at).map(|(window, _)| *window)
+    fn at(&self, at: Nanos) -> Name {
+        self.all().iter().rev().find(|(_, from)| *from < at)?.0
     }
 
     /// Each window with its start and its end. The last one ends at `end`.
-    pub(crate) fn spans(&self, end: Nanos) -> Vec<(W, Nanos, Nanos)> {
+    pub(crate) fn spans(&self, end: Nanos) -> Vec<(&'static str, Nanos, Nanos)> {
         let all = self.all();
         let ends = all.iter().skip(1).map(|(_, from)| *from).chain([end]);
-        all.iter().zip(ends).map(|((window, from), to)| (*window, *from, to)).collect()
+        all.iter().zip(ends).filter_map(|((name, from), to)| Some(((*name)?, *from, to))).collect()
     }
 
-    fn all(&self) -> MutexGuard<'_, Vec<(W, Nanos)>> {
+    fn all(&self) -> MutexGuard<'_, Vec<(Name, Nanos)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Keeps what a command needs of the intervals.
-pub(crate) trait Tally: Send + 'static {
-    /// Adds the interval that began at `from`.
-    fn add(&mut self, from: Nanos, interval: &Interval);
+/// What a foreground load has measured.
+#[derive(Debug, Default)]
+pub(crate) struct Recording {
+    /// By window.
+    pub(crate) totals: BTreeMap<&'static str, Interval>,
+    /// By window, the p99 of each complete second.
+    pub(crate) second_p99s_us: BTreeMap<&'static str, Vec<f64>>,
+    pub(crate) rows: Vec<IntervalRow>,
+    pub(crate) first_error: Option<String>,
+    /// The current second: its window, its seconds so far, and the sum of its intervals.
+    second: Option<(&'static str, f64, Interval)>,
+}
+
+impl Recording {
+    /// Adds an interval of a load at `rate`, which lasted `seconds` and ended at `t_s`.
+    fn add(&mut self, window: Name, [t_s, seconds, rate]: [f64; 3], interval: &Interval) {
+        let name = window.unwrap_or(BETWEEN);
+        self.totals.entry(name).or_insert_with(Interval::nothing).add(interval);
+        self.second.take_if(|(of, length, _)| *of != name || *length >= 1.0);
+        let (_, length, sum) = self.second.get_or_insert_with(|| (name, 0.0, Interval::nothing()));
+        *length += seconds;
+        sum.add(interval);
+        if *length >= 1.0 {
+            let LatencySummary { count, p99_us, .. } = LatencySummary::of(&sum.overall());
+            // A second without a response has a p99 of at least a second.
+            self.second_p99s_us.entry(name).or_default().push(if count == 0 {
+                1e6
+            } else {
+                p99_us
+            });
+        }
+        let LatencySummary { p50_us, p99_us, p999_us, max_us, .. } =
+            LatencySummary::of(&interval.overall());
+        self.rows.push(IntervalRow {
+            index: self.rows.len() as u64,
+            t_s,
+            seconds,
+            phase: name.to_owned(),
+            is_measured: window.is_some(),
+            offered: rate * seconds,
+            ops: interval.successes(),
+            p50_us,
+            p99_us,
+            p999_us,
+            max_us,
+            errors: interval.counters.errors_before_end(),
+            late_starts: interval.counters.late_starts,
+            draining: false,
+        });
+    }
 }
 
 /// What a foreground load sends.
@@ -79,15 +132,21 @@ pub(crate) struct Traffic {
 
 /// A running load.
 #[derive(Debug)]
-pub(crate) struct Foreground<T> {
+pub(crate) struct Foreground {
     shared: Arc<Shared>,
     interval_nanos: u64,
-    thread: JoinHandle<Result<(T, Option<String>), BenchError>>,
+    thread: JoinHandle<Result<Recording, BenchError>>,
 }
 
-impl<T: Tally> Foreground<T> {
-    /// Starts the load, which lasts until [`Foreground::end`].
-    pub(crate) fn begin(target: Arc<impl Target>, traffic: Traffic, mut tally: T) -> Foreground<T> {
+impl Foreground {
+    /// Starts the load, which lasts until [`Foreground::end`]. Its rows count from `began`.
+    pub(crate) fn begin(
+        target: Arc<impl Target>,
+        traffic: Traffic,
+        windows: Windows,
+        began: Nanos,
+        mut log: Option<RawLogs>,
+    ) -> Foreground {
         let Traffic { plan, rate, shape, records } = traffic;
         let phase = Phase {
             name: "foreground".to_owned(),
@@ -101,21 +160,37 @@ impl<T: Tally> Foreground<T> {
         let own = Arc::clone(&shared);
         let thread = std::thread::spawn(move || {
             let source = |part, _| Source::Mixed(Mixed::shaped(&shape, records, plan.seed, part));
+            let (mut recording, seconds) = (Recording::default(), interval_nanos as f64 / 1e9);
             let ((), threads) =
                 generator::run_gathered(&own, &target, &plan, source, |samples, recycle| {
                     for sample in samples {
-                        tally.add(sample.from, &sample.interval);
+                        let end = sample.from + interval_nanos;
+                        let t_s = end.since(began) as f64 / 1e9;
+                        recording.add(
+                            windows.at(end),
+                            [t_s, seconds, rate as f64],
+                            &sample.interval,
+                        );
+                        if let Some((log, row)) = log.as_mut().zip(recording.rows.last()) {
+                            log.interval(sample.from, row, &sample.interval);
+                        }
                         // The thread reuses the interval. Sending fails only if the thread has ended.
                         let _ = recycle[sample.thread as usize].send(sample.interval);
                     }
                 })?;
-            Ok((tally, threads.into_iter().find_map(|thread| thread.first_error)))
+            if let Some(log) = log {
+                let mut all = Interval::nothing();
+                recording.totals.values().for_each(|total| all.add(total));
+                log.finish(&all)?;
+            }
+            recording.first_error = threads.into_iter().find_map(|thread| thread.first_error);
+            Ok(recording)
         });
         Foreground { shared, interval_nanos, thread }
     }
 
-    /// Starts no more operations, and waits for those in flight. Also returns the first failure's message.
-    pub(crate) fn end(self) -> Result<(T, Option<String>), BenchError> {
+    /// Starts no more operations, and waits for those in flight.
+    pub(crate) fn end(self) -> Result<Recording, BenchError> {
         self.shared.end_early(ring::now(), self.interval_nanos);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -127,12 +202,12 @@ mod tests {
 
     #[test]
     fn an_interval_belongs_to_the_window_in_which_it_ends() {
-        let marks = Marks::new();
-        marks.mark_at('a', Nanos(100));
-        marks.mark_at('b', Nanos(200));
+        let marks = Windows::default();
+        marks.mark_at(Some("a"), Nanos(100));
+        marks.mark_at(Some("b"), Nanos(200));
         let at = [50, 100, 101, 200, 201].map(|at| marks.at(Nanos(at)));
-        assert_eq!(at, [None, None, Some('a'), Some('a'), Some('b')]);
-        let spans = [('a', Nanos(100), Nanos(200)), ('b', Nanos(200), Nanos(250))];
+        assert_eq!(at, [None, None, Some("a"), Some("a"), Some("b")]);
+        let spans = [("a", Nanos(100), Nanos(200)), ("b", Nanos(200), Nanos(250))];
         assert_eq!(marks.spans(Nanos(250)), spans);
     }
 }

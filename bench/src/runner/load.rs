@@ -5,6 +5,7 @@
 //! each key once.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,17 +17,16 @@ use forebay_net::client::{ClientError, Table};
 use super::gap::{Gaps, millis};
 use super::schedule::Schedule;
 
-/// The outcomes of one trial's writes.
-#[derive(Debug, Default)]
-struct Counts {
-    /// Their times, in nanoseconds since the load was created.
-    successes: Vec<u64>,
-    asked: u64,
-    unknown: u64,
-    refused: u64,
-    /// All keys had a write under way.
-    not_asked: u64,
-    first_refusal: Option<String>,
+/// The outcomes of a load's writes.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+pub(crate) struct Writes {
+    pub(crate) asked: u64,
+    pub(crate) acknowledged: u64,
+    pub(crate) unknown: u64,
+    pub(crate) refused: u64,
+    /// Writes that were due while every key had one in flight.
+    pub(crate) not_asked: u64,
+    pub(crate) first_refusal: Option<String>,
 }
 
 #[derive(Debug)]
@@ -38,7 +38,9 @@ struct State {
     named: u64,
     /// A key that was written is retired too.
     grows: bool,
-    counts: Counts,
+    writes: Writes,
+    /// The times of the acknowledgements, in nanoseconds since the load was created.
+    successes: Vec<u64>,
 }
 
 impl State {
@@ -83,20 +85,21 @@ impl Shared {
         state.keys[key].record(number, &answer);
         match answer {
             Ok(_) => {
-                state.counts.successes.push(now);
+                state.successes.push(now);
+                state.writes.acknowledged += 1;
                 self.last_success.fetch_max(now, Relaxed);
                 if state.grows {
                     state.retire(key);
                 }
             }
             Err(ClientError::Unknown { .. }) => {
-                state.counts.unknown += 1;
+                state.writes.unknown += 1;
                 state.retire(key);
             }
             Err(error) => {
                 // Nothing was written.
-                state.counts.refused += 1;
-                state.counts.first_refusal.get_or_insert_with(|| error.to_string());
+                state.writes.refused += 1;
+                state.writes.first_refusal.get_or_insert_with(|| error.to_string());
             }
         }
         state.free.push_back(key);
@@ -126,11 +129,7 @@ pub(crate) struct Log {
     began: Instant,
     pub(crate) ended_at: Instant,
     pub(crate) successes: Vec<u64>,
-    pub(crate) asked: u64,
-    pub(crate) unknown: u64,
-    pub(crate) refused: u64,
-    pub(crate) not_asked: u64,
-    pub(crate) first_refusal: Option<String>,
+    pub(crate) writes: Writes,
 }
 
 impl Log {
@@ -158,7 +157,8 @@ impl Load {
             retired: Vec::new(),
             named: count as u64,
             grows: false,
-            counts: Counts::default(),
+            writes: Writes::default(),
+            successes: Vec::new(),
         };
         let shared = Shared {
             began: Instant::now(),
@@ -177,12 +177,11 @@ impl Load {
     /// Begins to write, `rate` times a second.
     pub(crate) fn begin(&self, table: &Table, rate: u64) -> Running {
         let (shared, table) = (self.shared.clone(), table.clone());
-        shared.state().counts = Counts::default();
         let schedule = Schedule::begin(rate, move || {
             let mut state = shared.state();
             let key = state.free.pop_front();
-            state.counts.asked += u64::from(key.is_some());
-            state.counts.not_asked += u64::from(key.is_none());
+            state.writes.asked += u64::from(key.is_some());
+            state.writes.not_asked += u64::from(key.is_none());
             Some(shared.clone().put(table.clone(), key?))
         });
         Running { shared: self.shared.clone(), schedule }
@@ -215,9 +214,8 @@ impl Running {
     pub(crate) async fn end(self) -> Log {
         let ended_at = Instant::now();
         self.schedule.end().await;
-        let Counts { successes, asked, unknown, refused, not_asked, first_refusal } =
-            std::mem::take(&mut self.shared.state().counts);
-        let began = self.shared.began;
-        Log { began, ended_at, successes, asked, unknown, refused, not_asked, first_refusal }
+        let state = &mut *self.shared.state();
+        let (successes, writes) = (take(&mut state.successes), take(&mut state.writes));
+        Log { began: self.shared.began, ended_at, successes, writes }
     }
 }

@@ -17,9 +17,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Shards of a node that have numbers in the cluster.
 const SHARDS_PER_NODE: usize = 256;
 
-/// Members of a whole group.
-const MEMBERS: usize = 3;
-
 /// What is looked at of a member, in `forebay admin groups --json`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Seen {
@@ -74,36 +71,37 @@ fn parse(text: &str, natives: &[SocketAddr], group: u64) -> Vec<(usize, Seen)> {
 }
 
 /// Repeats `check` until it returns a value. Its inner error describes the state for a timeout's message.
-pub(crate) async fn poll<T>(
+/// It blocks, so a load that runs meanwhile needs the runner's client threads.
+pub(crate) fn poll<T>(
     what: &'static str,
-    deadline: Instant,
+    patience: Duration,
     pause: Duration,
-    mut check: impl AsyncFnMut() -> Result<Result<T, String>, BenchError>,
+    mut check: impl FnMut() -> Result<Result<T, String>, BenchError>,
 ) -> Result<T, BenchError> {
+    let began = Instant::now();
     loop {
-        match check().await? {
+        match check()? {
             Ok(found) => return Ok(found),
-            Err(words) if Instant::now() > deadline => {
+            Err(words) if began.elapsed() > patience => {
                 return Err(BenchError::NotInTime { what, words });
             }
-            Err(_) => tokio::time::sleep(pause).await,
+            Err(_) => std::thread::sleep(pause),
         }
     }
 }
 
 /// Polls the group's members until `check` returns a value.
-async fn until<T>(
+pub(super) fn until<T>(
     cluster: &Cluster,
     group: u64,
     patience: Duration,
     what: &'static str,
     mut check: impl FnMut(&[(usize, Seen)]) -> Option<T>,
 ) -> Result<T, BenchError> {
-    poll(what, Instant::now() + patience, PAUSE, async || {
+    poll(what, patience, PAUSE, || {
         let seen = members(cluster, group)?;
         Ok(check(&seen).ok_or_else(|| in_words(&seen)))
     })
-    .await
 }
 
 /// The members' states, for progress and error messages.
@@ -126,7 +124,7 @@ pub(crate) fn in_words(seen: &[(usize, Seen)]) -> String {
 }
 
 /// The node whose member leads and serves.
-pub(crate) async fn leader(
+pub(crate) fn leader(
     cluster: &Cluster,
     group: u64,
     patience: Duration,
@@ -135,39 +133,6 @@ pub(crate) async fn leader(
         let leads = seen.iter().find(|(_, seen)| seen.role == "leading" && seen.lease);
         leads.map(|(node, _)| *node)
     })
-    .await
-}
-
-/// Waits until all three members have applied the same slot.
-pub(crate) async fn until_equal(
-    cluster: &Cluster,
-    group: u64,
-    patience: Duration,
-) -> Result<(), BenchError> {
-    until(cluster, group, patience, "waiting for all members to catch up", |seen| {
-        let slot = seen.first()?.1.applied_slot;
-        let all = seen.iter().all(|(_, seen)| seen.applied_slot == slot);
-        (seen.len() == MEMBERS && all).then_some(())
-    })
-    .await
-}
-
-/// Waits until the member on `node` has applied everything that was chosen when this began; how long
-/// that took.
-pub(crate) async fn until_caught_up(
-    cluster: &Cluster,
-    group: u64,
-    node: usize,
-    patience: Duration,
-) -> Result<Duration, BenchError> {
-    let (began, mut target) = (Instant::now(), None);
-    until(cluster, group, patience, "waiting for the node to catch up", |seen| {
-        let chosen = seen.iter().map(|(_, seen)| seen.chosen_slot).max()?;
-        let target = *target.get_or_insert(chosen);
-        let own = seen.iter().find(|(other, _)| *other == node)?.1.applied_slot;
-        (own >= target).then(|| began.elapsed())
-    })
-    .await
 }
 
 /// Requests a leader transfer to the member on `node`.
@@ -179,35 +144,29 @@ pub(crate) fn hand_over(cluster: &Cluster, group: u64, node: usize) -> Result<()
 }
 
 /// Repeats the leader transfer until the member on `node` leads.
-pub(crate) async fn make_leader(
+pub(crate) fn make_leader(
     cluster: &Cluster,
     group: u64,
     node: usize,
     patience: Duration,
 ) -> Result<(), BenchError> {
-    poll("transferring leadership", Instant::now() + patience, PAUSE, async || {
-        let leads = leader(cluster, group, patience).await?;
+    poll("transferring leadership", patience, PAUSE, || {
+        let leads = leader(cluster, group, patience)?;
         if leads == node {
             return Ok(Ok(()));
         }
         let error = hand_over(cluster, group, node).err();
         Ok(Err(error.map_or(format!("node {} leads", leads + 1), |it| it.to_string())))
     })
-    .await
 }
 
 /// Waits until so many groups have leaders with leases.
-pub(crate) async fn until_led(
-    cluster: &Cluster,
-    wanted: u32,
-    began: Instant,
-) -> Result<(), BenchError> {
-    poll("waiting for leaders", began + ELECTIONS_MAX, METRICS_PAUSE, async || {
+pub(crate) fn until_led(cluster: &Cluster, wanted: u32) -> Result<(), BenchError> {
+    poll("waiting for leaders", ELECTIONS_MAX, METRICS_PAUSE, || {
         let led = total(&cluster.metrics()?, "groups_leased");
         let words = format!("{led} of {wanted} groups have a leader");
         Ok(if led >= f64::from(wanted) { Ok(()) } else { Err(words) })
     })
-    .await
 }
 
 #[cfg(test)]

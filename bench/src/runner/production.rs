@@ -1,9 +1,10 @@
 //! The production workload's table: items of 1 KB with ten attributes, and a global index whose key every Put changes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use forebay_launcher::metrics::Metrics;
 
+use super::observe::poll;
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
 
@@ -25,17 +26,21 @@ pub(crate) fn create_index(field: u32) -> String {
 /// Waits until the first node, which has a replica of every partition, hardly writes, and its router has the
 /// access key. Returns its metrics.
 pub(crate) fn quiet(cluster: &Cluster) -> Result<Metrics, BenchError> {
-    let (began, node) = (Instant::now(), cluster.https()[0]);
-    while began.elapsed() < QUIET_WAIT_MAX {
+    let node = cluster.https()[0];
+    poll("waiting for the cluster to settle", QUIET_WAIT_MAX, Duration::ZERO, || {
         let before = Metrics::read(node)?;
         std::thread::sleep(Duration::from_secs(1));
         let after = Metrics::read(node)?;
-        if after.grown(&before, "log_entry_bytes_total") < QUIET_BYTES
-            && after.of("router_access_keys") > 0.0
-        {
-            return Ok(after);
-        }
-    }
-    let words = "the nodes still write without a load, or the router has no access key".to_owned();
-    Err(BenchError::NotInTime { what: "waiting for the cluster to settle", words })
+        let is_quiet = after.grown(&before, "log_entry_bytes_total") < QUIET_BYTES
+            && after.of("router_access_keys") > 0.0;
+        let words = "the nodes still write without a load, or the router has no access key";
+        Ok(is_quiet.then_some(after).ok_or(words.to_owned()))
+    })
+}
+
+/// Describes one of the cluster's background jobs, if any runs.
+pub(crate) fn running_job(cluster: &Cluster) -> Result<Option<String>, BenchError> {
+    let listed = cluster.with_certificates(&format!("jobs {} --json", cluster.natives()[0]))?;
+    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
+    Ok(listed["jobs"].get(0).map(|job| format!("a job still runs: {job}")))
 }

@@ -1,7 +1,7 @@
 //! Connects to a cluster, and creates and finds its tables.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::admin::RouteDescription;
@@ -15,6 +15,7 @@ use crate::protocols::forebay::Forebay;
 
 /// The timeout for creating a table of many partitions.
 pub(crate) const CREATE_MAX: Duration = Duration::from_secs(120);
+const CREATION_ATTEMPTS_MAX: u32 = 20;
 
 /// Converts a client's error.
 pub(crate) fn refused(what: &'static str) -> impl FnOnce(ClientError) -> BenchError {
@@ -46,6 +47,21 @@ pub(crate) async fn create(
     made.map_err(refused("creating a table"))
 }
 
+/// The same with retries, because many creations can stall a node until the client gives up. The table may then exist.
+pub(crate) async fn create_patiently(
+    client: &Client,
+    name: &str,
+    partitions: u32,
+) -> Result<(), BenchError> {
+    for _ in 1..CREATION_ATTEMPTS_MAX {
+        if create(client, name, partitions).await.is_ok() || client.table(name).await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    create(client, name, partitions).await.map(drop)
+}
+
 /// Creates a cluster's first table, and waits until each partition has a leader.
 pub(crate) async fn create_first(
     cluster: &Cluster,
@@ -55,7 +71,7 @@ pub(crate) async fn create_first(
     let client = connect(cluster).await?.with_request_timeout(CREATE_MAX);
     let table = create(&client, name, partitions).await?;
     // The system group is one more.
-    until_led(cluster, partitions + 1, Instant::now()).await?;
+    until_led(cluster, partitions + 1)?;
     Ok(table)
 }
 

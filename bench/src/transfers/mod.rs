@@ -23,12 +23,12 @@ use hdrhistogram::Histogram;
 
 use crate::amount::{count32, seconds};
 use crate::error::BenchError;
-use crate::fleet::{Member, Place, Store, process};
+use crate::fleet::{Member, Place, Store};
 use crate::interrupt;
 use crate::protocols::etcd::{Etcd, Transactions};
 use crate::protocols::{Scheme, Setup, Target as _, TargetUrl};
 use crate::report::plots::human_time;
-use crate::runner;
+use crate::runner::Runner;
 use books::{Account, Books, ID};
 pub(crate) use load::{Load, Shape};
 pub(crate) use teller::Teller;
@@ -74,13 +74,12 @@ pub(crate) struct TransfersArgs {
 
 /// `forebay-bench transfers`.
 pub(crate) fn transfers(args: &TransfersArgs) -> Result<(), BenchError> {
-    process::end_all_on_interrupt()?;
-    let runtime = runner::runtime(0)?;
+    let runner = Runner::start(0, None)?;
     let (place, mut rates) = (Place::at(&args.data_dir, args.server_core), Vec::new());
     for store in &args.target {
         let member = Member::start(store, &store.to_string(), &place)?;
         println!("{store}");
-        rates.extend(runtime.block_on(run(args, &member.url))?.map(|rate| (store, rate)));
+        rates.extend(runner.block_on(run(args, &member.url))?.map(|rate| (store, rate)));
     }
     if let [(first, base), others @ ..] = &rates[..] {
         for (store, rate) in others {

@@ -4,14 +4,14 @@
 use forebay_launcher::metrics::total;
 
 use super::store::{Round, Servers as _};
-use super::{Bench, forebay};
+use super::{Figures, forebay};
 use crate::compare::BenchArgs;
 use crate::error::BenchError;
 use crate::figures::lsm::{self, Variant};
 use crate::figures::steady::{self, Data, Outcome};
 use crate::runner::production::ITEM_BYTES;
 
-pub(in crate::figures) fn put_cost(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(in crate::figures) fn put_cost(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     // The index row is as large as its item.
     let data = Data::beyond_memory(bench, 2.0 * ITEM_BYTES);
     // The first two thirds of the run are its warm-up, so a window needs none.

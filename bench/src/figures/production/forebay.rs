@@ -1,12 +1,12 @@
 //! The production workload for a Forebay cluster.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use forebay_launcher::metrics::{Metrics, total};
 use forebay_launcher::procfs;
 use forebay_net::ring;
 
-use super::Bench;
+use super::Figures;
 use super::store::{Measured, Round, Servers};
 use crate::compare::contest;
 use crate::error::BenchError;
@@ -14,7 +14,10 @@ use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::ports::free_address;
 use crate::protocols::dynamodb;
-use crate::runner::production::{CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, create_index, quiet};
+use crate::runner::observe::poll;
+use crate::runner::production::{
+    CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, create_index, quiet, running_job,
+};
 use crate::sys;
 
 /// Each cause of device traffic, with its metrics of bytes written and bytes read.
@@ -40,7 +43,7 @@ pub(super) struct Loaded {
 
 /// Starts the nodes, and loads the table. The first call decides the number of `records`.
 pub(super) fn load(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     name: &'static str,
     place: &Place,
     nodes: usize,
@@ -78,12 +81,12 @@ pub(super) fn load(
         format!("forebay {}", create_index(1)),
     ];
     bench.say_commands(cluster.commands().iter().chain(&own));
-    bench.progress(&format!("{name}: loading {records} items"));
+    bench.runner.log(&format!("{name}: loading {records} items"));
     contest::load(&load)?;
-    bench.progress(&format!("{name}: backfilling the index"));
+    bench.runner.log(&format!("{name}: backfilling the index"));
     cluster.client(&create_index(1))?;
     quiet(&cluster)?;
-    bench.progress(&format!("{name}: waiting for its jobs"));
+    bench.runner.log(&format!("{name}: waiting for its jobs"));
     let loaded = Loaded { cluster, data, is_older: place.program.is_some() };
     loaded.settle().map(|()| loaded)
 }
@@ -105,14 +108,15 @@ impl Servers for Loaded {
         if workload != "gets" {
             // The backlog's gauge falls about a second after the last delivery.
             let (mut delivered, mut delivered_at) = (0.0, ring::now());
-            wait_until("waiting for the index", POLL_INTERVAL, || {
+            poll("waiting for the index", WAIT_MAX, POLL_INTERVAL, || {
                 let nodes = cluster.metrics()?;
                 let count: f64 =
                     nodes.iter().map(|it| it.of("indexer_delivered_changes_total")).sum();
                 if count != delivered {
                     (delivered, delivered_at) = (count, ring::now());
                 }
-                Ok(nodes.iter().all(|it| it.of("indexer_backlog_bytes") == 0.0))
+                let backlog: f64 = nodes.iter().map(|it| it.of("indexer_backlog_bytes")).sum();
+                Ok((backlog == 0.0).then_some(()).ok_or(format!("its backlog has {backlog} bytes")))
             })?;
             let ended_s = report.began_boottime_s + report.warmup_s + report.duration_s;
             index_wait_s = (delivered_at.0 as f64 / 1e9 - ended_s).max(0.0);
@@ -133,14 +137,11 @@ impl Servers for Loaded {
     }
 
     fn settle(&self) -> Result<(), BenchError> {
-        let list = format!("jobs {} --json", self.cluster.natives()[0]);
-        wait_until("waiting for the nodes' jobs", 10 * POLL_INTERVAL, || {
-            let listed = match self.cluster.with_certificates(&list) {
-                Err(_) if self.is_older => return Ok(true),
-                listed => listed?,
-            };
-            let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
-            Ok(listed["jobs"].get(0).is_none())
+        poll("waiting for the nodes' jobs", WAIT_MAX, 10 * POLL_INTERVAL, || {
+            match running_job(&self.cluster) {
+                Err(_) if self.is_older => Ok(Ok(())),
+                job => Ok(job?.map_or(Ok(()), Err)),
+            }
         })
     }
 
@@ -156,19 +157,4 @@ impl Servers for Loaded {
         let by_cause = causes.map(|name| total(&nodes, &format!("{name}_bytes_total")));
         Ok(totals.into_iter().map(|it| it as f64).chain(by_cause).collect())
     }
-}
-
-fn wait_until(
-    what: &'static str,
-    interval: Duration,
-    mut holds: impl FnMut() -> Result<bool, BenchError>,
-) -> Result<(), BenchError> {
-    let began = Instant::now();
-    while !holds()? {
-        if began.elapsed() > WAIT_MAX {
-            return Err(BenchError::Io { what, source: std::io::ErrorKind::TimedOut.into() });
-        }
-        std::thread::sleep(interval);
-    }
-    Ok(())
 }

@@ -11,7 +11,7 @@ mod store;
 
 use serde::Serialize;
 
-use super::Bench;
+use super::Figures;
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table, bytes, micros, whole};
 use crate::error::BenchError;
@@ -65,7 +65,7 @@ fn table(headers: &str) -> Table {
     Table::of(headers.split('|').map(str::to_owned).collect())
 }
 
-pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn production(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (args, times) = (bench.args, bench.args.times_cache);
     let memory = match args.memory_limit_mib {
         Some(mib) => format!(
@@ -95,7 +95,7 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     }
 }
 
-fn measure_all(bench: &mut Bench<'_>, memory: &str) -> Result<(), BenchError> {
+fn measure_all(bench: &mut Figures<'_>, memory: &str) -> Result<(), BenchError> {
     let mut stores = load_all(bench)?;
     let peaks = measure_peaks(bench, &stores)?;
     let (report, version) = (&bench.args.bench.report, super::headline::VERSION);
@@ -109,7 +109,7 @@ fn measure_all(bench: &mut Bench<'_>, memory: &str) -> Result<(), BenchError> {
     save(&measure_curve(bench, &stores, &peaks)?)
 }
 
-fn load_all(bench: &mut Bench<'_>) -> Result<Vec<Store>, BenchError> {
+fn load_all(bench: &mut Figures<'_>) -> Result<Vec<Store>, BenchError> {
     let (args, place) = (bench.args, bench.cluster_place());
     let sizes = |name: &'static str, alone| {
         [(name, 3)].into_iter().chain(args.alone.iter().any(|it| it == name).then_some((alone, 1)))
@@ -134,14 +134,14 @@ fn load_all(bench: &mut Bench<'_>) -> Result<Vec<Store>, BenchError> {
 
 /// Measures each row once in every round, so that all meet the same changes of the machine's speed.
 fn alternate(
-    bench: &Bench<'_>,
+    bench: &Figures<'_>,
     title: &str,
     stores: &[Store],
     rows: &mut [Row<'_>],
 ) -> Result<(), BenchError> {
     let rounds = bench.args.bench.rounds;
     for number in 1..=rounds {
-        bench.progress(&format!("{title}: round {number} of {rounds}"));
+        bench.runner.log(&format!("{title}: round {number} of {rounds}"));
         for row in &mut *rows {
             let store = stores.iter().find(|it| it.name == row.store).expect("it is loaded");
             row.rounds.push(store.measure(row.load, stores)?);
@@ -150,7 +150,10 @@ fn alternate(
     Ok(())
 }
 
-fn measure_peaks<'a>(bench: &mut Bench<'a>, stores: &[Store]) -> Result<Vec<Row<'a>>, BenchError> {
+fn measure_peaks<'a>(
+    bench: &mut Figures<'a>,
+    stores: &[Store],
+) -> Result<Vec<Row<'a>>, BenchError> {
     let (args, mut all, mut warnings) = (&bench.args.bench, Vec::new(), String::new());
     let mut peaks = table(&format!(
         "median of rounds|ops/s|p99 us|CPU us|router us|read|written|checkpoints|connections|{CONDITIONS}"
@@ -160,7 +163,7 @@ fn measure_peaks<'a>(bench: &mut Bench<'a>, stores: &[Store]) -> Result<Vec<Row<
         let (seconds, connections, mut rows) = (args.duration, args.connections, Vec::new());
         let trial = Round { args, workload, seconds, connections, offered_ops_s: None };
         let seconds = bench.args.put_duration.filter(|_| workload == "puts").unwrap_or(seconds);
-        bench.progress(&format!("{title}: choosing the number of connections"));
+        bench.runner.log(&format!("{title}: choosing the number of connections"));
         for store in stores.iter().filter(|it| !it.name.ends_with(ALONE)) {
             let load = Round { seconds, connections: store.best_connections(trial)?, ..trial };
             if store.connections.len() > 1 && load.connections == store.connections[0] {
@@ -214,7 +217,7 @@ fn measure_peaks<'a>(bench: &mut Bench<'a>, stores: &[Store]) -> Result<Vec<Row<
 }
 
 fn measure_curve<'a>(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     stores: &[Store],
     peaks: &[Row<'a>],
 ) -> Result<Vec<Row<'a>>, BenchError> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use hdrhistogram::Histogram;
 
-use super::Bench;
+use super::Figures;
 use super::store::{Measured, Round, Servers, Store};
 use crate::compare::statistics::quotient;
 use crate::error::BenchError;
@@ -31,14 +31,14 @@ const EMPTY_SECONDS_MAX: u64 = 60;
 
 /// Starts the servers, and loads the table. `tls` are the files of a certificate and its key.
 pub(super) fn load(
-    bench: &mut Bench<'_>,
+    bench: &mut Figures<'_>,
     (name, servers): (&'static str, usize),
     programs: &Path,
     records: u64,
     tls: &[PathBuf; 2],
 ) -> Result<Store, BenchError> {
     let args = bench.args;
-    bench.progress(&format!("{name}: loading {records} rows, and building the index"));
+    bench.runner.log(&format!("{name}: loading {records} rows, and building the index"));
     // PostgreSQL's manual advises a quarter of the memory.
     let buffers_mib = args.memory_limit_mib.map_or(args.memory_mib, |mib| mib / 4);
     let fitting = args.memory_limit_mib.map_or(u32::MAX, |mib| (mib / MIB_PER_CONNECTION) as u32);

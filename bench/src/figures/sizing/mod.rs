@@ -11,7 +11,7 @@ use std::time::Instant;
 use forebay_core::plural::counted;
 use forebay_launcher::procfs;
 
-use super::{Bench, PUBLISHED_AFTER};
+use super::{Figures, PUBLISHED_AFTER};
 use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros};
@@ -20,9 +20,8 @@ use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::ports::free_address;
 use crate::fleet::{Place, client};
 use crate::report::json::Report;
-use crate::runner;
 use crate::runner::observe::until_led;
-use crate::runner::tables::{connect, create};
+use crate::runner::tables::{connect, create_patiently};
 
 const GROUPS_PER_SHARD: u32 = 16;
 /// The ports of a node and its roles must fit one of the launcher's blocks.
@@ -48,7 +47,7 @@ const THREADS: [&str; 5] = ["", "shard-", "router-", "memds", "gac"];
 /// What all nodes have spent together.
 type Cost = [f64; COLUMNS.len()];
 
-pub(super) fn sizing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+pub(super) fn sizing(bench: &mut Figures<'_>) -> Result<(), BenchError> {
     let (args, many) = (&bench.args.bench, bench.args.shards.unwrap_or(8).min(SHARDS_MAX));
     let mut table = Table::of(["per"].into_iter().chain(COLUMNS).map(str::to_owned).collect());
     let mut row = |name: &str, cost: Cost| {
@@ -56,7 +55,7 @@ pub(super) fn sizing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         table.cells([name.to_owned()].into_iter().chain(cost.map(micros)).collect());
         cost
     };
-    let rig = Rig::start(args, bench.cluster_place(), 1)?;
+    let rig = Rig::start(bench, 1)?;
     bench.begin_cluster(
         "Sizing",
         &format!(
@@ -72,7 +71,7 @@ pub(super) fn sizing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     row("PutItem, 3 × 1", rig.api("puts")?);
     drop(rig);
 
-    let rig = Rig::start(args, bench.cluster_place(), many)?;
+    let rig = Rig::start(bench, many)?;
     let idle = row(&format!("idle shard and second, 3 × {many}"), rig.idle()?);
     rig.load()?;
     row(&format!("Get, 3 × {many}"), rig.native("gets")?);
@@ -103,19 +102,21 @@ struct Rig<'a> {
 }
 
 impl Rig<'_> {
-    fn start(args: &BenchArgs, place: Place, shards: u16) -> Result<Rig<'_>, BenchError> {
+    fn start<'a>(bench: &Figures<'a>, shards: u16) -> Result<Rig<'a>, BenchError> {
+        let (args, place) = (&bench.args.bench, bench.cluster_place());
         let api = free_address()?;
         // Every round includes checkpoints, however few writes a shard gets.
         let lines = "log_segments = 4\ncheckpoint_seconds = 2\n".to_owned();
         let memory_mib = 128 * u64::from(shards);
         let shape = Shape { shards, api: Some(api), memory_mib, lines, ..Shape::default() };
         let cluster = Cluster::start_of("sizing", &place, &shape)?;
-        runner::runtime(2)?.block_on(async {
+        bench.runner.block_on(async {
+            let client = connect(&cluster).await?;
             let partitions = GROUPS_PER_SHARD * u32::from(shards);
-            create_patiently(&cluster, "metered", 1).await?;
-            create_patiently(&cluster, "usertable", partitions).await?;
+            create_patiently(&client, "metered", 1).await?;
+            create_patiently(&client, "usertable", partitions).await?;
             // With the system group.
-            until_led(&cluster, partitions + 2, Instant::now()).await
+            until_led(&cluster, partitions + 2)
         })?;
         // GAC servers poll at their full rate only while a table has a limit.
         let node = cluster.natives()[0].to_string();
@@ -201,21 +202,6 @@ impl Rig<'_> {
         let disk_bytes = sum("log_written_bytes_total") + sum("checkpoint_written_bytes_total");
         Ok([sum("link_sent_messages_total"), disk_bytes])
     }
-}
-
-/// With many more shards than cores, a response can come too late for the client.
-async fn create_patiently(
-    cluster: &Cluster,
-    name: &str,
-    partitions: u32,
-) -> Result<(), BenchError> {
-    let client = connect(cluster).await?;
-    for _ in 0..4 {
-        if create(&client, name, partitions).await.is_ok() || client.table(name).await.is_ok() {
-            return Ok(());
-        }
-    }
-    create(&client, name, partitions).await.map(drop)
 }
 
 fn cost(cpu: [f64; THREADS.len()], [bytes, packets]: [f64; 2], [messages, disk]: [f64; 2]) -> Cost {
