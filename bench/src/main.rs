@@ -7,7 +7,7 @@
 //! |---|---|
 //! | command line | `cli` |
 //! | one module per command | `compare`, `diff`, `disturb`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `replication`, `selftest`, `spawn` (`run --spawn`), `transfers` |
-//! | the steps of a measurement on a cluster | `runner` |
+//! | what all experiments on clusters share | `runner` |
 //! | `load`, `run` and `verify-ledger`, which other commands reuse | `run` (with remote `workers`) |
 //! | results, and the stores under test | `report`, `environment`, `fleet` (starts and stops stores) |
 //! | load generation | `args`, `generator` (a thread and an io_uring per core) |

@@ -4,12 +4,12 @@
 //! different loads says nothing about the stores. If the workload or the load shape differs, the
 //! exit code is 1, so that scripts notice.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use crate::error::BenchError;
 use crate::report::LatencySummary;
 use crate::report::json::Report;
+use crate::report::svg::put;
 
 /// `forebay-bench diff`.
 #[derive(Clone, Debug, clap::Args)]
@@ -175,10 +175,6 @@ fn operation(name: &str, a: &LatencySummary, b: &LatencySummary, out: &mut Strin
     for ((name, a), (_, b)) in mean.into_iter().chain(a.columns().into_iter().zip(b.columns())) {
         put(out, format_args!("  {name:<20} {a:>14.1} {b:>14.1} {:>8}\n", ratio(a, b)));
     }
-}
-
-fn put(out: &mut String, words: std::fmt::Arguments<'_>) {
-    out.write_fmt(words).expect("writing to a string does not fail");
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::phases::Phase;
 use super::{Connect, DisturbArgs, OTHER_TABLE, TABLE};
 use crate::error::BenchError;
 use crate::fleet::Place;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::ports::free_address;
 use crate::generator::Plan;
 use crate::protocols::{Setup, Target, TargetUrl, dynamodb};
@@ -54,7 +54,7 @@ impl Subject<'_> {
         let api = free_address()?;
         // The spare joins only for the rebuild, so that the other phases do not depend on that choice.
         let spares = usize::from(args.runs(Phase::Rebuild));
-        let shape = Shape {
+        let shape = Layout {
             nodes: NODES + spares,
             spares,
             api: Some(api),
@@ -62,7 +62,7 @@ impl Subject<'_> {
             archived: true,
             bucket: Some(BUCKET),
             memory_mib: args.memory_mib,
-            ..Shape::default()
+            ..Layout::default()
         };
         let place = Place { program: args.forebay.clone(), ..Place::at(&args.data_dir, None) };
         let cluster = Cluster::start_of("forebay-disturb", &place, &shape)?;

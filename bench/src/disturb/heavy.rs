@@ -9,10 +9,11 @@
 //! its connections are fixed. This client uses the generator's codecs on tokio's sockets instead.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use forebay_core::random;
+use forebay_net::client::availability::lock;
 use forebay_net::machine::SendBuf;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -259,10 +260,6 @@ impl<T: Target<Codec: Send>> Heavy<T> {
         }
         ending
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A success, or the server's error.

@@ -16,7 +16,7 @@ use crate::generator::Plan;
 use crate::protocols::Target;
 use crate::report::raw::RawLogs;
 use crate::report::{IntervalRow, LatencySummary, build};
-use crate::runner::foreground::{Foreground, Recording, Traffic};
+use crate::runner::foreground::{Foreground, Offer, Recording};
 use crate::runner::production::VALUE_BYTES;
 use crate::workload::{Mix, OpKind, Shape, Sizes};
 
@@ -72,7 +72,7 @@ impl Light {
                 let sizes = Sizes::Fixed(VALUE_BYTES as usize);
                 let shape = Shape { mix: Mix::of(&[(kind, 100)]), ..Shape::of(sizes) };
                 let (traffic, windows) =
-                    (Traffic { plan, rate, shape, records }, subject.runner.windows.clone());
+                    (Offer { plan, rate, shape, records }, subject.runner.windows.clone());
                 let running =
                     Foreground::begin(Arc::clone(target), traffic, windows, began, logs.next());
                 loops.push((table, kind, running));

@@ -50,7 +50,7 @@ use cluster::Subject;
 use light::Light;
 use pauses::Sleeper;
 use phases::Phase;
-use report::Results;
+use report::DisturbResults;
 
 /// The table that every phase disturbs, and the one that only the light client uses.
 const TABLE: &str = "usertable";
@@ -146,7 +146,7 @@ fn measure<T: Target<Codec: Send>>(
     let logs = light::create_logs(args)?;
     let runner = Runner::start(2, args.report.as_deref())?;
     let subject = Subject::start(args, &runner)?;
-    let mut results = Results::of(&subject)?;
+    let mut results = DisturbResults::of(&subject)?;
     let prepared = runner.block_on(prepare(&subject, connect, &mut results));
     let targets = prepared.map_err(|error| subject.failed("the preparation", error))?;
 
@@ -170,7 +170,7 @@ fn measure<T: Target<Codec: Send>>(
 async fn prepare<T: Target<Codec: Send>>(
     subject: &Subject<'_>,
     connect: Connect<T>,
-    results: &mut Results,
+    results: &mut DisturbResults,
 ) -> Result<[Arc<T>; 2], BenchError> {
     let (targets, load_rate) = subject.load(connect)?;
     if subject.args.runs(Phase::Overload) && subject.args.peak.is_none() {
@@ -184,7 +184,7 @@ async fn prepare<T: Target<Codec: Send>>(
 async fn run_phases<T: Target<Codec: Send>>(
     subject: &Subject<'_>,
     target: &Arc<T>,
-    results: &mut Results,
+    results: &mut DisturbResults,
 ) -> Result<(), BenchError> {
     for &phase in Phase::value_variants().iter().filter(|phase| subject.args.runs(**phase)) {
         let ran = phases::run(phase, subject, target, results).await;

@@ -46,7 +46,7 @@ const LAG_NOISE_MILLIS: f64 = 250.0;
 
 /// One rate of the search for the peak.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(super) struct Trial {
+pub(super) struct PeakTrial {
     pub(super) rate: u64,
     pub(super) holds: bool,
 }
@@ -56,7 +56,7 @@ pub(super) async fn find_peak<T: Target<Codec: Send>>(
     subject: &Subject<'_>,
     target: &Arc<T>,
     guess: f64,
-) -> Result<Vec<Trial>, BenchError> {
+) -> Result<Vec<PeakTrial>, BenchError> {
     let (mut trials, mut next) = (Vec::new(), Some((guess as u64).max(1)));
     while let Some(rate) = next {
         subject.runner.step(&format!("searching for the peak, at {rate} Puts/s"));
@@ -65,7 +65,7 @@ pub(super) async fn find_peak<T: Target<Codec: Send>>(
         subject
             .runner
             .step(&format!("{rate} Puts/s {}", if holds { "hold" } else { "do not hold" }));
-        trials.push(Trial { rate, holds });
+        trials.push(PeakTrial { rate, holds });
         subject.settle()?;
         next = next_rate(&trials);
     }
@@ -74,12 +74,12 @@ pub(super) async fn find_peak<T: Target<Codec: Send>>(
 }
 
 /// The highest rate that held.
-pub(super) fn peak(trials: &[Trial]) -> Option<u64> {
+pub(super) fn peak(trials: &[PeakTrial]) -> Option<u64> {
     trials.iter().filter(|trial| trial.holds).map(|trial| trial.rate).max()
 }
 
 /// The rate to try after these trials; None if the search is over.
-pub(super) fn next_rate(trials: &[Trial]) -> Option<u64> {
+pub(super) fn next_rate(trials: &[PeakTrial]) -> Option<u64> {
     let too_high = trials.iter().filter(|trial| !trial.holds).map(|trial| trial.rate as f64);
     let rate = match (peak(trials).map(|rate| rate as f64), too_high.reduce(f64::min)) {
         (Some(low), Some(high)) if high > low * SEARCH_PRECISION => (low * high).sqrt(),

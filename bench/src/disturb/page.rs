@@ -1,7 +1,7 @@
 //! Renders `disturb.html`: the tables, and one timeline of the light client, the overload and the machine's pauses.
 
 use super::overload::SecondRow;
-use super::report::Results;
+use super::report::DisturbResults;
 use crate::report::html::page_start;
 use crate::report::plots::{count_axis, latency_axis, seconds_axis};
 use crate::report::svg::{Axis, Chart, Mark, escape};
@@ -9,7 +9,7 @@ use crate::report::svg::{Axis, Chart, Mark, escape};
 /// Of a chart, in CSS pixels on a wide screen.
 const CHART_SIZE: (f64, f64) = (1100.0, 280.0);
 
-pub(super) fn render(results: &Results) -> String {
+pub(super) fn render(results: &DisturbResults) -> String {
     let mut out = page_start("Latency during overload and background work");
     out += &format!(
         "<div class=\"soft\">{}</div>",
@@ -28,7 +28,7 @@ pub(super) fn render(results: &Results) -> String {
 }
 
 /// All have the same time axis.
-fn charts(results: &Results) -> Vec<Chart> {
+fn charts(results: &DisturbResults) -> Vec<Chart> {
     let end_s = results.windows.last().map_or(0.0, |window| window.to_s);
     let chart = |title: &str, y: Axis, marks: Vec<Mark>| {
         let bands = results.windows.iter().zip(1..).map(|(window, number)| {

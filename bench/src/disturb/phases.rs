@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 use super::cluster::{BUCKET, NODES, Subject};
-use super::report::Results;
+use super::report::DisturbResults;
 use super::{TABLE, light, overload};
 use crate::compare::statistics::quotient;
 use crate::error::BenchError;
@@ -78,7 +78,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
     phase: Phase,
     subject: &Subject<'_>,
     target: &Arc<T>,
-    results: &mut Results,
+    results: &mut DisturbResults,
 ) -> Result<(), BenchError> {
     let (args, cluster) = (subject.args, &subject.cluster);
     let natives = Vec::from_iter(cluster.natives().iter().map(ToString::to_string));
@@ -190,7 +190,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
 struct Window<'a> {
     phase: Phase,
     subject: &'a Subject<'a>,
-    results: &'a mut Results,
+    results: &'a mut DisturbResults,
 }
 
 impl Window<'_> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::DisturbArgs;
 use super::cluster::{NODES, Subject};
 use super::light::Series;
-use super::overload::{Overload, Trial, WORST_SECONDS};
+use super::overload::{Overload, PeakTrial, WORST_SECONDS};
 use super::pauses::Overslept;
 use super::phases::Phase;
 use crate::compare::table::{Table, whole};
@@ -20,7 +20,7 @@ use crate::runner::production::ITEM_BYTES;
 
 /// Everything. Times count from the light client's start.
 #[derive(Debug, Serialize)]
-pub(super) struct Results {
+pub(super) struct DisturbResults {
     pub(super) command: Vec<String>,
     pub(super) server_version: String,
     #[serde(flatten)]
@@ -28,14 +28,14 @@ pub(super) struct Results {
     pub(super) settings: DisturbArgs,
     /// The disturbed table's items, divided by a node's page cache.
     pub(super) times_cache: f64,
-    pub(super) peak_trials: Vec<Trial>,
+    pub(super) peak_trials: Vec<PeakTrial>,
     pub(super) windows: Vec<WindowResult>,
     pub(super) overload: Option<Overload>,
     pub(super) series: Vec<Series>,
     /// If not, the pauses include the sleeper's waits for a busy core.
     pub(super) is_sleeper_realtime: bool,
     pub(super) pauses: Vec<Pause>,
-    /// By window, until [`Results::complete`].
+    /// By window, until [`DisturbResults::complete`].
     #[serde(skip)]
     pub(super) took_s: BTreeMap<&'static str, f64>,
     /// When the base load began.
@@ -59,7 +59,7 @@ pub(super) struct WindowResult {
     pub(super) to_s: f64,
     /// The disturbance's own duration; None if the flags set it, or if it failed.
     pub(super) took_s: Option<f64>,
-    /// In the order of [`Results::series`].
+    /// In the order of [`DisturbResults::series`].
     pub(super) latencies: Vec<Latency>,
     pub(super) paused_share: f64,
     pub(super) pause_ms_max: f64,
@@ -102,11 +102,11 @@ pub(super) fn paused(pauses: &[Pause], from_s: f64, to_s: f64) -> (f64, f64) {
     (sum_s / (to_s - from_s), ms_max)
 }
 
-impl Results {
+impl DisturbResults {
     /// The setup, before anything is measured.
-    pub(super) fn of(subject: &Subject<'_>) -> Result<Results, BenchError> {
+    pub(super) fn of(subject: &Subject<'_>) -> Result<DisturbResults, BenchError> {
         let version = subject.cluster.forebay(&["--version".to_owned()])?;
-        Ok(Results {
+        Ok(DisturbResults {
             command: build::command(),
             server_version: version.lines().next().unwrap_or_default().to_owned(),
             host: Host::here(&subject.args.data_dir),

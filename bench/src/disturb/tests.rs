@@ -9,7 +9,7 @@ use forebay_core::time::Nanos;
 use super::heavy::{Attempts, Ending, Heavy, Log, Second};
 use super::light::Series;
 use super::overload::{
-    Cores, CpuSeconds, Overload, Run, Trial, holds, next_rate, normal_after, peak, worst_rate,
+    Cores, CpuSeconds, Overload, PeakTrial, Run, holds, next_rate, normal_after, peak, worst_rate,
 };
 use super::report::{Latency, Pause, paused};
 use super::*;
@@ -124,7 +124,7 @@ fn the_search_ends_just_below_the_capacity_from_either_side() {
     let search = |guess, capacity| {
         let (mut trials, mut next) = (Vec::new(), Some(guess));
         while let Some(rate) = next {
-            trials.push(Trial { rate, holds: rate <= capacity });
+            trials.push(PeakTrial { rate, holds: rate <= capacity });
             next = next_rate(&trials);
         }
         peak(&trials)

@@ -24,13 +24,13 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::runtime::Runtime;
 
 use super::cost::{LoadCost, LoadTimeline, Mark};
-use super::report::{Results, Trial};
+use super::report::{FailoverResults, Trial};
 use super::trial::name_in;
 use super::{FailoverArgs, How};
 use crate::args::{self, LoadArgs, TrustArgs, VerifyArgs};
 use crate::error::BenchError;
 use crate::fleet::Place;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::generator::ledger;
 use crate::run::loading::LoadProgress;
 use crate::run::{self, Loaded};
@@ -75,7 +75,7 @@ pub(super) fn run(
     records: u64,
     places: &[Place],
     runtime: &Runtime,
-    results: &mut Results,
+    results: &mut FailoverResults,
 ) -> Result<(), BenchError> {
     let seed = args.seed.unwrap_or_else(|| u64::from(SmallRng::from_os_rng().random::<u32>()));
     eprintln!("moments of --seed {seed}");
@@ -132,7 +132,7 @@ impl BulkLoad<'_> {
         place: &Place,
         runtime: &'a Runtime,
     ) -> Result<BulkLoad<'a>, BenchError> {
-        let shape = Shape { tls: args.tls, memory_mib: MEMORY_MIB, ..Shape::default() };
+        let shape = Layout { tls: args.tls, memory_mib: MEMORY_MIB, ..Layout::default() };
         let cluster = Cluster::start_of(name_in(place), place, &shape)?;
         let target = cluster.url()?.to_string();
         let load = load_args(&target, records, args.value_bytes(), &cluster.dir().join("ledger"));

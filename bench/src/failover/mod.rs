@@ -42,7 +42,7 @@ use crate::error::BenchError;
 use crate::fleet::{self, Place, share_cores};
 use crate::runner::testbed::Testbed;
 use crate::runner::{self, Host, Runner};
-use report::Results;
+use report::FailoverResults;
 
 forebay_core::listed_enum! {
     /// What is done to the leader.
@@ -214,7 +214,7 @@ pub(crate) fn failover(args: &FailoverArgs) -> Result<(), BenchError> {
     let runner = Runner::start(2, args.report.as_deref())?;
     let core = args.server_core.and_then(|core| share_cores(Some(core), None).0);
     let place = Place::at(&args.data_dir, core);
-    let mut results = Results {
+    let mut results = FailoverResults {
         host: Host::here(&args.data_dir),
         commands: Vec::new(),
         load: args.load_words(),
@@ -243,7 +243,7 @@ fn run(
     args: &FailoverArgs,
     places: &[Place],
     runner: &Runner,
-    results: &mut Results,
+    results: &mut FailoverResults,
 ) -> Result<(), BenchError> {
     let hows = args.hows();
     let count = args.trials() as usize * hows.len();

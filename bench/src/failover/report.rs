@@ -97,7 +97,7 @@ impl Trial {
 
 /// All trials.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Results {
+pub(super) struct FailoverResults {
     #[serde(flatten)]
     pub(super) host: Host,
     pub(super) commands: Vec<String>,
@@ -112,7 +112,7 @@ pub(super) struct Results {
     pub(super) verdict: Verdict,
 }
 
-impl Results {
+impl FailoverResults {
     /// Tells of a trial, which has this number of so many, and takes it; no if something was lost in it.
     pub(super) fn take(
         &mut self,

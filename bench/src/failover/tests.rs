@@ -1,6 +1,6 @@
 //! Tests of gap tracking and the report.
 
-use super::report::{Results, Trial};
+use super::report::{FailoverResults, Trial};
 use super::*;
 use crate::runner::gap::Gaps;
 use crate::runner::load::Writes;
@@ -33,7 +33,7 @@ fn the_page_shows_every_kind_with_its_aim_and_what_missed_it() {
         caught_up_ms: 1.0,
         writes: Writes { asked: 10, acknowledged: 9, unknown: 1, ..Writes::default() },
     };
-    let results = Results {
+    let results = FailoverResults {
         host: Host::default(),
         commands: vec!["forebay node".to_owned()],
         load: "2,000 Puts a second".to_owned(),

@@ -8,9 +8,9 @@ use super::report::Trial;
 use super::{FailoverArgs, How, gray};
 use crate::error::BenchError;
 use crate::fleet::Place;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::runner::gap::{self, Gaps};
-use crate::runner::load::Load;
+use crate::runner::load::LedgerLoad;
 use crate::runner::tables::{connect, create};
 use crate::runner::testbed::{RECOVERY_MAX, Testbed};
 use crate::runner::{Runner, observe};
@@ -36,15 +36,15 @@ pub(super) fn start(
 ) -> Result<Testbed, BenchError> {
     let hows = args.hows();
     // Relay and disks are there only where they are what is measured.
-    let shape = Shape {
+    let shape = Layout {
         tls: args.tls,
         relayed: hows.contains(&How::Gray),
         disk_bytes: hows.iter().any(|how| how.ails_disk()).then_some(DISK_BYTES),
-        ..Shape::default()
+        ..Layout::default()
     };
     let cluster = Cluster::start_of(name_in(place), place, &shape)?;
     let table = runner.block_on(async { create(&connect(&cluster).await?, TABLE, 1).await })?;
-    Ok(Testbed::new(cluster, table, Load::new(args.keys, args.value_bytes())))
+    Ok(Testbed::new(cluster, table, LedgerLoad::new(args.keys, args.value_bytes())))
 }
 
 /// How often a member of any group has become leader, on all nodes.

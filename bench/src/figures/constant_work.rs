@@ -21,7 +21,7 @@ use super::{Figures, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros, whole};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::front::{Front, MEMDS, RouterKind};
 use crate::report::json::write_text;
 use crate::report::plots::{count_axis, seconds_axis};
@@ -100,7 +100,7 @@ pub(super) fn constant_work(bench: &mut Figures<'_>) -> Result<(), BenchError> {
         ),
     );
     let place = bench.cluster_place();
-    let cluster = Cluster::start_of("forebay3", &place, &Shape::default())?;
+    let cluster = Cluster::start_of("forebay3", &place, &Layout::default())?;
     bench.runner.block_on(create_first(&cluster, TABLE, partitions))?;
     let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;

@@ -8,12 +8,13 @@
 //! Writes start on schedule regardless of earlier writes, so requests are always pending.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use forebay_core::item::Item;
 use forebay_core::key::partition_hash;
 use forebay_net::client::Table;
+use forebay_net::client::availability::lock;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -54,10 +55,6 @@ struct Shared {
     answers: Mutex<Answers>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A running open loop of Puts on a range of records.
 #[derive(Debug)]
 pub(super) struct FixedRatePuts {
@@ -82,7 +79,7 @@ impl FixedRatePuts {
             answers: Mutex::default(),
         });
         let (writer, mut random) = (Arc::clone(&shared), SmallRng::seed_from_u64(1));
-        let schedule = Schedule::begin(rate, move || {
+        let schedule = Schedule::begin(rate, move |_, _| {
             let place = random.random_range(lock(&writer.stretch).clone());
             Some(put(Arc::clone(&writer), place))
         });

@@ -16,7 +16,7 @@ use crate::compare::contest;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros, whole};
 use crate::error::BenchError;
-use crate::fleet::client::{self, Ended};
+use crate::fleet::client::{self, ClientRun};
 use crate::fleet::{Member, Place, Store, share_cores};
 use crate::protocols::TargetUrl;
 use crate::selftest::{self, Setup};
@@ -85,7 +85,7 @@ fn own_startup(
     Ok(own(&format!("{words} --rate {STARTUP_RATE}"))?.cpu_us)
 }
 
-fn of_another(ops: u64, ended: &Ended) -> Spent {
+fn of_another(ops: u64, ended: &ClientRun) -> Spent {
     Spent { ops, cpu_us: ended.cpu_micros as f64, ops_s: quotient(ops as f64, ended.seconds) }
 }
 
@@ -150,7 +150,7 @@ fn beside_redis_benchmark(bench: &mut Figures<'_>) -> Result<(), BenchError> {
         for &depth in &bench.args.depths {
             let words = run_words(&member, workload, depth, &args);
             commands.push(contest::shown(&words));
-            let benchmark = |ops| -> Result<Ended, BenchError> {
+            let benchmark = |ops| -> Result<ClientRun, BenchError> {
                 let words = benchmark_words(&member.url, workload, depth, ops, &args)?;
                 client::run("redis-benchmark", &words, &place)
             };
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn cost_is_by_operation_and_nothing_is_divided_by_nothing() {
-        let ended = Ended { command: String::new(), cpu_micros: 300, seconds: 0.5 };
+        let ended = ClientRun { command: String::new(), cpu_micros: 300, seconds: 0.5 };
         let spent = of_another(100, &ended);
         assert_eq!((spent.each_us(0.0), spent.each_us(100.0), spent.ops_s), (3.0, 2.0, 200.0));
         assert_eq!((spent.each_us(400.0), of_another(0, &ended).each_us(0.0)), (0.0, 0.0));

@@ -19,7 +19,7 @@ use super::{Figures, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, whole};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::front::{Front, RouterKind};
 use crate::generator::KEY_BYTES;
 use crate::report::json::{Report, write_text};
@@ -107,7 +107,7 @@ pub(super) fn growth(bench: &mut Figures<'_>) -> Result<(), BenchError> {
 fn grow(bench: &mut Figures<'_>, lines: &str, words: &str) -> Result<Grown, BenchError> {
     // Sizes are known from checkpoints.
     let lines = format!("checkpoint_seconds = 1\n{lines}");
-    let shape = Shape { lines: lines.clone(), ..Shape::default() };
+    let shape = Layout { lines: lines.clone(), ..Layout::default() };
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
     bench.runner.block_on(create_first(&cluster, TABLE, 1))?;
     let mut front = Front::start(&cluster, &bench.cluster_place())?;

@@ -25,7 +25,7 @@ use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::front::{Front, RouterKind};
 use crate::fleet::{Place, share_cores};
 use crate::generator::KEY_BYTES;
@@ -145,7 +145,7 @@ fn start(
     [of_nodes, of_front]: [&Place; 2],
     kind: RouterKind,
 ) -> Result<(Cluster, Front), BenchError> {
-    let cluster = Cluster::start_of("forebay3", of_nodes, &Shape::default())?;
+    let cluster = Cluster::start_of("forebay3", of_nodes, &Layout::default())?;
     bench.runner.block_on(create_first(&cluster, TABLE, 1))?;
     let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;

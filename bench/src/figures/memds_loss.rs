@@ -20,10 +20,10 @@ use super::Figures;
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, whole};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::front::{Front, RouterKind};
 use crate::runner;
-use crate::runner::load::{Load, Log};
+use crate::runner::load::{LedgerLoad, WriteLog};
 use crate::runner::tables::{connect, create, refused};
 
 const ROUTERS: usize = 2;
@@ -41,8 +41,8 @@ const SERVED_MAX: Duration = Duration::from_secs(60);
 const AIM: Duration = Duration::from_secs(5);
 
 /// What one loss came to.
-struct Loss {
-    log: Log,
+struct Outage {
+    log: WriteLog,
     /// The longest time without a success, before and from the loss on.
     calm_ms: f64,
     gap_ms: f64,
@@ -67,7 +67,7 @@ pub(super) fn memds_loss(bench: &mut Figures<'_>) -> Result<(), BenchError> {
         ),
     );
     let place = bench.cluster_place();
-    let cluster = Cluster::start_of("forebay3", &place, &Shape::default())?;
+    let cluster = Cluster::start_of("forebay3", &place, &Layout::default())?;
     let mut front = Front::start(&cluster, &place)?;
     front.route(ROUTERS, RouterKind::PLAIN)?;
     bench.say_commands(cluster.commands().iter().chain(front.commands()));
@@ -93,7 +93,7 @@ async fn lose(
     front: &mut Front,
     round: u32,
     away: Duration,
-) -> Result<Loss, BenchError> {
+) -> Result<Outage, BenchError> {
     let direct = connect(cluster).await?;
     let routers = front.natives();
     let routed = Client::connect(&routers[..], ClientConfig::default());
@@ -112,7 +112,7 @@ async fn lose(
     let hidden = format!("unknown-{round}");
     let made = create(&direct, &hidden, 1).await?;
     made.put(&item).send().await.map_err(refused("a first item"))?;
-    let load = Load::new(KEYS, VALUE_BYTES);
+    let load = LedgerLoad::new(KEYS, VALUE_BYTES);
     let running = load.begin(&known, RATE);
     tokio::time::sleep(CALM).await;
 
@@ -142,7 +142,7 @@ async fn lose(
     tokio::time::sleep(CALM).await;
     let log = running.end().await;
     let [calm_ms, gap_ms] = log.gaps_around(CALM, lost_at, log.ended_at);
-    Ok(Loss {
+    Ok(Outage {
         calm_ms,
         gap_ms,
         log,
@@ -153,7 +153,7 @@ async fn lose(
     })
 }
 
-fn page(losses: &[Loss]) -> String {
+fn page(losses: &[Outage]) -> String {
     let mut rows = Rows::new([
         "loss",
         "Puts",

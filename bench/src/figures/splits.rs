@@ -28,7 +28,7 @@ use super::fixed_rate::{Answers, FixedRatePuts, in_key_order, key_of};
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, bytes, whole};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::generator::{KEY_BYTES, Plan};
 use crate::run::loading::{self, LoadJob};
 use crate::runner::gap::{Gaps, millis};
@@ -90,7 +90,7 @@ pub(super) fn splits(bench: &mut Figures<'_>) -> Result<(), BenchError> {
             bench.args.splits
         ),
     );
-    let shape = Shape { memory_mib, ..Shape::default() };
+    let shape = Layout { memory_mib, ..Layout::default() };
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
     bench.say_commands(cluster.commands());
     let table = bench.runner.block_on(create_first(&cluster, TABLE, 1))?;

@@ -11,7 +11,7 @@ use crate::sys;
 
 /// A client that has ended.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct ClientRun {
     /// As one would type it.
     pub(crate) command: String,
     /// User and system time of all its threads, as the kernel accounts for it at the end.
@@ -28,7 +28,7 @@ pub(crate) fn version(program: &str) -> Option<String> {
 }
 
 /// Runs `program` with `words` in `place` and waits for its end.
-pub(crate) fn run(program: &str, words: &[String], place: &Place) -> Result<Ended, BenchError> {
+pub(crate) fn run(program: &str, words: &[String], place: &Place) -> Result<ClientRun, BenchError> {
     let dir = OwnedDir::create(&place.data_dir, program)?;
     let words: Vec<String> =
         [program.to_owned()].into_iter().chain(words.iter().cloned()).collect();
@@ -39,7 +39,7 @@ pub(crate) fn run(program: &str, words: &[String], place: &Place) -> Result<Ende
     let seconds = began.elapsed().as_secs_f64();
     match client.process.exit_status() {
         Some(status) if status.success() => {
-            Ok(Ended { command: client.command, cpu_micros, seconds })
+            Ok(ClientRun { command: client.command, cpu_micros, seconds })
         }
         _ => Err(client.failure()),
     }

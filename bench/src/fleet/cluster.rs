@@ -30,7 +30,7 @@ const MEMORY_MIB: u64 = 512 / NODES as u64;
 
 /// What a cluster is made of.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct Layout {
     /// So many nodes.
     pub(crate) nodes: usize,
     /// So many of them, the last ones, run outside the cluster until `forebay admin join`.
@@ -55,9 +55,9 @@ pub(crate) struct Shape {
     pub(crate) disk_bytes: Option<u64>,
 }
 
-impl Default for Shape {
-    fn default() -> Shape {
-        Shape {
+impl Default for Layout {
+    fn default() -> Layout {
+        Layout {
             nodes: NODES,
             spares: 0,
             shards: 1,
@@ -165,13 +165,13 @@ impl Cluster {
     pub(crate) fn start_of(
         name: &str,
         place: &Place,
-        shape: &Shape,
+        shape: &Layout,
     ) -> Result<Cluster, BenchError> {
         attempts(|| {
             let program = forebay(name, place)?;
             let dir = OwnedDir::create(&place.data_dir, name)?;
             let (name, place) = (name.to_owned(), place.clone());
-            let Shape { tls, relayed, mut lines, .. } = shape.clone();
+            let Layout { tls, relayed, mut lines, .. } = shape.clone();
             if has_small_wal() && !lines.contains("log_segments") {
                 lines += "log_segments = 4\n";
             }
@@ -214,7 +214,7 @@ impl Cluster {
         })
     }
 
-    fn add(&mut self, at: usize, shape: &Shape) -> Result<(), BenchError> {
+    fn add(&mut self, at: usize, shape: &Layout) -> Result<(), BenchError> {
         let name = format!("n{}", at + 1);
         let own = self.dir.path().join(&name);
         std::fs::create_dir(&own)
@@ -392,7 +392,7 @@ impl Cluster {
 }
 
 pub(super) fn start_forebay3(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError> {
-    Cluster::start_of(name, place, &Shape { tls, ..Shape::default() })?.into_member()
+    Cluster::start_of(name, place, &Layout { tls, ..Layout::default() })?.into_member()
 }
 
 /// What the `forebay` binary `program` prints for these words; it must succeed. `name` is for errors.

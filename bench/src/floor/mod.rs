@@ -180,7 +180,7 @@ fn report(every: Duration, ring: &RingCounters, floor: &FloorCounters) {
             ring.enters.load(Relaxed),
             ring.turns.load(Relaxed),
             ring.turn_nanos_total.load(Relaxed),
-            cpu_micros(),
+            crate::sys::process_cpu_micros(std::process::id()).unwrap_or(0),
         )
     };
     let mut before = sample();
@@ -200,12 +200,4 @@ fn report(every: Duration, ring: &RingCounters, floor: &FloorCounters) {
         );
         before = after;
     }
-}
-
-/// User and system time of the process in microseconds, from /proc (clock ticks of 10 ms).
-fn cpu_micros() -> u64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The command's name ends with the last parenthesis; utime and stime are fields 14 and 15.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10_000
 }

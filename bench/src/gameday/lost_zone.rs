@@ -47,7 +47,7 @@ pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), B
         }
         Err(error) => vec![Check::of("The cluster healed itself", Err(error.to_string()))],
     };
-    verify::report(&checks, &site, seed)?;
+    verify::report(&checks, &[site], seed)?;
     println!("\nGame day passed");
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! An open loop of reads and writes with the native client, recorded in the [`Ledger`].
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -10,9 +9,9 @@ use forebay_net::client::{ClientError, Table};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::runtime::Runtime;
-use tokio::task::{JoinHandle, JoinSet};
 
 use super::ledger::{self, Ledger, Operation};
+use crate::runner::schedule::Schedule;
 
 /// An operation fails if the client, with its retries, has no response after this long.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +37,6 @@ pub(super) struct Record {
 #[derive(Debug)]
 struct Shared {
     began: Instant,
-    stops: AtomicBool,
     record: Mutex<Record>,
 }
 
@@ -46,17 +44,23 @@ struct Shared {
 #[derive(Debug)]
 pub(super) struct Traffic {
     shared: Arc<Shared>,
-    task: JoinHandle<()>,
+    schedule: Schedule,
 }
 
 impl Traffic {
     /// Starts `rate` operations per second, which take turns on `tables`: handles of one table.
     pub(super) fn start(runtime: &Runtime, tables: &[Table], rate: u64, seed: u64) -> Traffic {
-        let shared =
-            Shared { began: Instant::now(), stops: false.into(), record: Mutex::default() };
-        let shared = Arc::new(shared);
-        let tables = tables.iter().map(|table| table.with_request_timeout(TIMEOUT)).collect();
-        Traffic { task: runtime.spawn(Arc::clone(&shared).run(tables, rate, seed)), shared }
+        let shared = Arc::new(Shared { began: Instant::now(), record: Mutex::default() });
+        let tables = Vec::from_iter(tables.iter().map(|table| table.with_request_timeout(TIMEOUT)));
+        let (own, mut rng, _entered) =
+            (Arc::clone(&shared), SmallRng::seed_from_u64(seed), runtime.enter());
+        let schedule = Schedule::begin(rate, move |number, due| {
+            let operation = Operation::draw(&mut rng);
+            let key = own.record().ledger.begin(operation, &mut rng);
+            let table = tables[number as usize % tables.len()].clone();
+            Some(Arc::clone(&own).perform(table, operation, key, due - own.began))
+        });
+        Traffic { shared, schedule }
     }
 
     pub(super) fn elapsed(&self) -> Duration {
@@ -78,8 +82,7 @@ impl Traffic {
 
     /// Starts no more operations, and waits for those in flight.
     pub(super) fn stop(self, runtime: &Runtime) -> Record {
-        self.shared.stops.store(true, Relaxed);
-        runtime.block_on(self.task).expect("the traffic does not panic");
+        runtime.block_on(self.schedule.end());
         std::mem::take(&mut self.shared.record())
     }
 }
@@ -87,24 +90,6 @@ impl Traffic {
 impl Shared {
     fn record(&self) -> MutexGuard<'_, Record> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn run(self: Arc<Self>, tables: Vec<Table>, rate: u64, seed: u64) {
-        let (mut rng, mut in_flight) = (SmallRng::seed_from_u64(seed), JoinSet::new());
-        for (number, table) in tables.iter().cycle().enumerate() {
-            let at = Duration::from_secs_f64(number as f64 / rate as f64);
-            tokio::time::sleep_until((self.began + at).into()).await;
-            if self.stops.load(Relaxed) {
-                break;
-            }
-            let operation = Operation::draw(&mut rng);
-            let key = self.record().ledger.begin(operation, &mut rng);
-            in_flight.spawn(Arc::clone(&self).perform(table.clone(), operation, key, at));
-            while let Some(ended) = in_flight.try_join_next() {
-                ended.expect("an operation does not panic");
-            }
-        }
-        in_flight.join_all().await;
     }
 
     async fn perform(self: Arc<Self>, table: Table, operation: Operation, key: Key, at: Duration) {

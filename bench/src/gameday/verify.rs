@@ -1,7 +1,7 @@
 //! The checks behind the verdict, and the waits for a cluster to recover.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use forebay_launcher::ledger::Verdict;
 use forebay_launcher::process::none_has_died;
@@ -14,6 +14,7 @@ use super::TABLE;
 use super::ledger::Ledger;
 use crate::error::BenchError;
 use crate::fleet::site::{Site, ZONES};
+use crate::runner::observe::poll;
 
 /// How long a cluster without faults may take to serve, or to restore and compare all replicas.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -38,11 +39,13 @@ impl Check {
     }
 }
 
-/// Prints the checks. If one has failed, it keeps the site's files and returns an error.
-pub(super) fn report(checks: &[Check], site: &Site, seed: u64) -> Result<(), BenchError> {
+/// Prints the checks. If one has failed, it keeps the sites' files and returns an error.
+pub(super) fn report(checks: &[Check], sites: &[Site], seed: u64) -> Result<(), BenchError> {
     checks.iter().for_each(|check| println!("{}", check.line()));
     if checks.iter().any(|check| !check.passed) {
-        eprintln!("the disk images and logs are kept in {}", site.keep().display());
+        for site in sites {
+            eprintln!("the disk images and logs are kept in {}", site.keep().display());
+        }
         return Err(BenchError::GamedayFailed { seed });
     }
     Ok(())
@@ -53,17 +56,10 @@ pub(super) fn until<T>(
     what: &'static str,
     mut attempt: impl FnMut() -> Result<T, String>,
 ) -> Result<T, BenchError> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    poll(what, PATIENCE, POLL, || {
         none_has_died()?;
-        match attempt() {
-            Ok(value) => return Ok(value),
-            Err(words) if Instant::now() > deadline => {
-                return Err(BenchError::NotInTime { what, words });
-            }
-            Err(_) => std::thread::sleep(POLL),
-        }
-    }
+        Ok(attempt())
+    })
 }
 
 /// The serving leader of every group, or an error that names a group without one.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use forebay_core::time::Nanos;
 
-use super::report::{HEALING, WindowResult};
+use super::report::{HEALING, HealWindow};
 use super::{CONNECTIONS, HealArgs, KEY_BYTES};
 use crate::compare::statistics::Spread;
 use crate::generator::{Interval, Plan};
 use crate::protocols::forebay::Forebay;
-use crate::runner::foreground::{Foreground, Recording, Traffic, Windows};
+use crate::runner::foreground::{Foreground, Offer, Recording, Windows};
 use crate::workload::{Mix, OpKind, Shape, Sizes};
 
 const INTERVAL_MILLIS: u64 = 250;
@@ -47,13 +47,13 @@ pub(super) fn begin(
         ..Shape::of(Sizes::Fixed(args.value_bytes as usize))
     };
     let (plan, records) = (plan(args, CONNECTIONS, depth), args.records());
-    let traffic = Traffic { plan, rate: args.rate, shape, records };
+    let traffic = Offer { plan, rate: args.rate, shape, records };
     windows.begin("warm-up");
     Foreground::begin(Arc::clone(target), traffic, windows.clone(), began, None)
 }
 
 /// The result of each measured window, and of both windows of the heal together.
-pub(super) fn results(recording: &Recording, spans: &[(&str, Nanos, Nanos)]) -> Vec<WindowResult> {
+pub(super) fn results(recording: &Recording, spans: &[(&str, Nanos, Nanos)]) -> Vec<HealWindow> {
     let result = |name, parts: &[&str]| {
         let mut total = Interval::nothing();
         parts.iter().filter_map(|part| recording.totals.get(part)).for_each(|it| total.add(it));
@@ -61,7 +61,7 @@ pub(super) fn results(recording: &Recording, spans: &[(&str, Nanos, Nanos)]) -> 
         let seconds = spans.map(|(_, from, to)| to.since(*from)).sum::<u64>() as f64 / 1e9;
         let median_second_p99_us =
             recording.second_p99s_us.get(name).map(|it| Spread::of(it).median);
-        WindowResult { median_second_p99_us, ..WindowResult::of(name, seconds, &total) }
+        HealWindow { median_second_p99_us, ..HealWindow::of(name, seconds, &total) }
     };
     let each = [BEFORE, DEAD, COPYING, AFTER].map(|name| result(name, &[name]));
     each.into_iter().chain([result(HEALING, &[DEAD, COPYING])]).collect()

@@ -37,16 +37,16 @@ use forebay_net::ring;
 
 use crate::amount::{bytes, count, count32, gigabytes, mib, seconds};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::{Place, share_cores};
 use crate::protocols::forebay::Forebay;
 use crate::run::loading::{self, LOAD_INTERVAL_MILLIS, LoadJob};
-use crate::runner::load::Load;
+use crate::runner::load::LedgerLoad;
 use crate::runner::testbed::{RECOVERY_MAX, Testbed};
 use crate::runner::{self, Host, Runner, observe, tables};
 use crate::workload::Distribution;
 use foreground::{AFTER, BEFORE, DEAD, plan};
-use report::{LedgerResult, Results, Row, Settings};
+use report::{HealResults, HealSettings, LedgerResult, TimelineRow};
 use steps::Steps;
 
 /// The table's name, and the cluster's in messages.
@@ -196,8 +196,8 @@ impl HealArgs {
         Duration::from_secs_f64(4.0 * self.gigabytes() * 1e9 / bytes_per_second + 240.0)
     }
 
-    fn settings(&self) -> Settings {
-        Settings {
+    fn settings(&self) -> HealSettings {
+        HealSettings {
             case: self.case,
             gigabytes: self.gigabytes(),
             records: self.records(),
@@ -219,16 +219,16 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
     let runner = Runner::start(2, args.report.as_deref())?;
     let core = args.server_core.and_then(|core| share_cores(Some(core), None).0);
     let place = Place::at(&args.data_dir, core);
-    let shape = Shape {
+    let shape = Layout {
         nodes: args.nodes() as usize,
         memory_mib: args.memory_mib,
         lines: args.config_lines(),
-        ..Shape::default()
+        ..Layout::default()
     };
     let cluster = Cluster::start_of(NAME, &place, &shape)?;
     let target = tables::target(&cluster, TABLE)?;
     let loaded_seconds = fill(args, &target)?;
-    let mut results = Results {
+    let mut results = HealResults {
         host: Host::here(&args.data_dir),
         commands: cluster.commands().to_vec(),
         settings: args.settings(),
@@ -263,10 +263,11 @@ async fn run(
     runner: &Runner,
     cluster: Cluster,
     target: &Arc<Forebay>,
-    results: &mut Results,
+    results: &mut HealResults,
 ) -> Result<(), BenchError> {
     let table = tables::open(&cluster, TABLE).await?;
-    let mut testbed = Testbed::new(cluster, table, Load::new(LEDGER_KEYS, LEDGER_VALUE_BYTES));
+    let mut testbed =
+        Testbed::new(cluster, table, LedgerLoad::new(LEDGER_KEYS, LEDGER_VALUE_BYTES));
     testbed.until_equal()?;
     runner.log("loaded; starting the foreground load");
     // A key that is overwritten would hide a write that the rebuild has lost.
@@ -278,7 +279,7 @@ async fn run(
     let recording = foreground.end()?;
     let writes = writing.end().await.writes;
     results.windows = foreground::results(&recording, &spans);
-    results.rows = recording.rows.into_iter().map(Row::of).collect();
+    results.rows = recording.rows.into_iter().map(TimelineRow::of).collect();
     results.first_error = recording.first_error;
     measured?;
     if let Some(rebuilt) = results.rebuilt {
@@ -294,7 +295,7 @@ fn measure(
     args: &HealArgs,
     runner: &Runner,
     testbed: &mut Testbed,
-    results: &mut Results,
+    results: &mut HealResults,
 ) -> Result<(), BenchError> {
     sleep(WARM_UP);
     runner.windows.begin(BEFORE);

@@ -25,7 +25,7 @@ const KINDS: [OpKind; 2] = [OpKind::Get, OpKind::Put];
 
 /// What was asked for.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Settings {
+pub(super) struct HealSettings {
     pub(super) case: Case,
     pub(super) gigabytes: f64,
     pub(super) records: u64,
@@ -42,7 +42,7 @@ pub(super) struct Settings {
 
 /// The foreground in one interval.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct TimelineRow {
     pub(super) window: String,
     /// The interval's end, since the foreground's begin.
     pub(super) t_s: f64,
@@ -53,16 +53,16 @@ pub(super) struct Row {
     pub(super) max_us: f64,
 }
 
-impl Row {
-    pub(super) fn of(row: IntervalRow) -> Row {
+impl TimelineRow {
+    pub(super) fn of(row: IntervalRow) -> TimelineRow {
         let IntervalRow { phase, t_s, ops, errors, p50_us, p99_us, max_us, .. } = row;
-        Row { window: phase, t_s, ops, errors, p50_us, p99_us, max_us }
+        TimelineRow { window: phase, t_s, ops, errors, p50_us, p99_us, max_us }
     }
 }
 
 /// The foreground in one window.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct WindowResult {
+pub(super) struct HealWindow {
     pub(super) name: String,
     pub(super) seconds: f64,
     /// By operation, and of all together.
@@ -76,8 +76,8 @@ pub(super) struct WindowResult {
     pub(super) late_for_depth: u64,
 }
 
-impl WindowResult {
-    pub(super) fn of(name: &str, seconds: f64, interval: &Interval) -> WindowResult {
+impl HealWindow {
+    pub(super) fn of(name: &str, seconds: f64, interval: &Interval) -> HealWindow {
         let mut latencies = Vec::new();
         for kind in KINDS {
             if let Some(histogram) = &interval.latencies[kind as usize] {
@@ -88,7 +88,7 @@ impl WindowResult {
         let counters = &interval.counters;
         let causes =
             Cause::ALL.iter().map(|cause| (cause.label(), counters.errors[*cause as usize]));
-        WindowResult {
+        HealWindow {
             name: name.to_owned(),
             seconds,
             latencies,
@@ -114,23 +114,23 @@ pub(super) struct LedgerResult {
 
 /// Everything.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Results {
+pub(super) struct HealResults {
     #[serde(flatten)]
     pub(super) host: Host,
     pub(super) commands: Vec<String>,
-    pub(super) settings: Settings,
+    pub(super) settings: HealSettings,
     pub(super) loaded_seconds: f64,
     pub(super) steps: Steps,
     /// Of a restart or a drain, which have no steps.
     pub(super) rebuilt: Option<Rebuilt>,
-    pub(super) windows: Vec<WindowResult>,
-    pub(super) rows: Vec<Row>,
+    pub(super) windows: Vec<HealWindow>,
+    pub(super) rows: Vec<TimelineRow>,
     pub(super) first_error: Option<String>,
     pub(super) ledger: LedgerResult,
 }
 
-impl Results {
-    fn window(&self, name: &str) -> Option<&WindowResult> {
+impl HealResults {
+    fn window(&self, name: &str) -> Option<&HealWindow> {
         self.windows.iter().find(|window| window.name == name)
     }
 
@@ -151,7 +151,7 @@ impl Results {
 
     /// A page for people.
     pub(super) fn markdown(&self) -> String {
-        let Settings { rate, puts_percent, value_bytes, records, nodes, memory_mib, .. } =
+        let HealSettings { rate, puts_percent, value_bytes, records, nodes, memory_mib, .. } =
             &self.settings;
         let mib = |mib: Option<u64>| mib.map_or("not set".to_owned(), |mib| format!("{mib} MiB"));
         let mut page = format!(

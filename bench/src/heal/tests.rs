@@ -1,6 +1,6 @@
 //! Tests of the replacement steps, the latency ratios and the report.
 
-use super::report::{Results, WindowResult};
+use super::report::{HealResults, HealWindow};
 use super::steps::Steps;
 use super::*;
 use crate::generator::Interval;
@@ -55,10 +55,10 @@ fn a_replica_is_complete_only_when_it_has_caught_up_and_needs_no_snapshot() {
     assert!(!is_complete(", \"snapshot_bytes\": [100, 100]", 1, 90));
 }
 
-fn window(name: &str, put_us: u64) -> WindowResult {
+fn window(name: &str, put_us: u64) -> HealWindow {
     let mut interval = Interval::new(|kind| kind == OpKind::Put, true);
     interval.latencies[OpKind::Put as usize].as_mut().unwrap().record(put_us * 1000).unwrap();
-    WindowResult::of(name, 1.0, &interval)
+    HealWindow::of(name, 1.0, &interval)
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn the_page_shows_what_was_reached_and_what_was_missed() {
     let line = "forebay-bench heal --gigabytes 0.5 --nodes 6 --victim leader";
     let cli = <crate::cli::Cli as clap::Parser>::try_parse_from(line.split_whitespace()).unwrap();
     let crate::cli::Command::Heal(args) = cli.command else { panic!("another command") };
-    let mut results = Results {
+    let mut results = HealResults {
         host: Host::default(),
         commands: vec!["forebay node".to_owned()],
         settings: args.settings(),

@@ -22,7 +22,7 @@ use crate::amount::{count32, mib, seconds};
 use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::Place;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::runner::observe::{ELECTIONS_MAX, until_led};
 use crate::runner::{Host, Runner, tables};
 use disturb::Recovery;
@@ -85,7 +85,7 @@ struct Counted {
 }
 
 #[derive(Debug, Serialize)]
-struct Results {
+struct IdleResults {
     #[serde(flatten)]
     host: Host,
     commands: Vec<String>,
@@ -99,7 +99,7 @@ struct Results {
 pub(crate) fn idle(args: &IdleArgs) -> Result<(), BenchError> {
     let runner = Runner::start(1, args.report.as_deref())?;
     let place = Place::at(&args.data_dir, None);
-    let shape = Shape { memory_mib: args.memory_mib, ..Shape::default() };
+    let shape = Layout { memory_mib: args.memory_mib, ..Layout::default() };
     let mut cluster = Cluster::start_of("forebay3", &place, &shape)?;
     std::thread::sleep(CALM);
     let none = count(&cluster, args.duration)?;
@@ -109,7 +109,7 @@ pub(crate) fn idle(args: &IdleArgs) -> Result<(), BenchError> {
     calm(&cluster)?;
     let many = count(&cluster, args.duration)?;
     let disturbed = disturb::all(args, &mut cluster)?;
-    let results = Results {
+    let results = IdleResults {
         host: Host::here(&args.data_dir),
         commands: cluster.commands().to_vec(),
         seconds: args.duration,
@@ -181,7 +181,7 @@ fn count(cluster: &Cluster, seconds: u64) -> Result<Counted, BenchError> {
     })
 }
 
-fn markdown(results: &Results) -> String {
+fn markdown(results: &IdleResults) -> String {
     let mut table = Table::new([
         "groups with a leader and a lease",
         "messages/s of a pair of nodes",
@@ -225,7 +225,7 @@ mod tests {
             resident_mib: 77.0,
             leads_changed: 0.0,
         };
-        let results = Results {
+        let results = IdleResults {
             host: Host::default(),
             commands: vec!["forebay node".to_owned()],
             seconds: 10,

@@ -17,6 +17,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use forebay_core::message::{AnswerState, ArchivedLookupReply, LookupRequest, Question};
+use forebay_launcher::procfs;
 use forebay_net::frame::{self, Inbox};
 use forebay_net::machine::SendBuf;
 use forebay_router::memds::{MemdsConfig, MemdsServer};
@@ -218,20 +219,10 @@ fn ask_on_one(
 
 /// What this process holds in memory.
 fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
+    procfs::memory_bytes(std::process::id(), "VmRSS").unwrap_or(0)
 }
 
 /// CPU time of the server's thread, the kernel's work for it included.
 fn server_cpu_nanos() -> u64 {
-    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    let is_server = |path: &std::path::Path| {
-        std::fs::read_to_string(path.join("comm")).is_ok_and(|name| name.trim() == "memds")
-    };
-    let server = threads.map(|thread| thread.path()).find(|path| is_server(path));
-    let schedstat = server.and_then(|path| std::fs::read_to_string(path.join("schedstat")).ok());
-    let nanos = schedstat.and_then(|text| text.split_whitespace().next()?.parse().ok());
-    nanos.unwrap_or(0)
+    procfs::cpu_nanos([std::process::id()], "memds")
 }

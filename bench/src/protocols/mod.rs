@@ -44,63 +44,24 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sets up the target behind `$url` and evaluates `$body` with it as `$target`.
 macro_rules! with_target {
     ($url:expr, $setup:expr, |$target:ident| $body:expr) => {{
-        use std::sync::Arc;
-
-        use $crate::protocols::{Scheme, Setup, TargetUrl};
+        use $crate::protocols::{self as p, Scheme, Setup, TargetUrl};
 
         let (url, setup): (&TargetUrl, &Setup<'_>) = ($url, $setup);
+        macro_rules! with {
+            ($found:expr) => {{
+                let $target = std::sync::Arc::new($found.map_err(|error| error.of(url))?);
+                $body
+            }};
+        }
         match url.scheme {
-            Scheme::Redis => {
-                let $target = Arc::new(
-                    $crate::protocols::redis::Redis::setup(url, setup.timeout)
-                        .map_err(|e| e.of(url))?,
-                );
-                $body
-            }
-            Scheme::Floor => {
-                let $target = Arc::new(
-                    $crate::protocols::floor::Floor::setup(url, setup.timeout)
-                        .map_err(|e| e.of(url))?,
-                );
-                $body
-            }
-            Scheme::Forebay => {
-                let $target = Arc::new(
-                    $crate::protocols::forebay::Forebay::setup(url, setup)
-                        .map_err(|e| e.of(url))?,
-                );
-                $body
-            }
-            Scheme::ForebayTls => {
-                let $target =
-                    Arc::new($crate::protocols::tls::forebay(url, setup).map_err(|e| e.of(url))?);
-                $body
-            }
-            Scheme::Etcd => {
-                let $target = Arc::new(
-                    $crate::protocols::etcd::Etcd::setup(url, setup).map_err(|e| e.of(url))?,
-                );
-                $body
-            }
-            Scheme::DynamoDb => {
-                let $target = Arc::new(
-                    $crate::protocols::dynamodb::DynamoDb::setup(url, setup)
-                        .map_err(|e| e.of(url))?,
-                );
-                $body
-            }
-            Scheme::DynamoDbTls => {
-                let $target =
-                    Arc::new($crate::protocols::tls::dynamodb(url, setup).map_err(|e| e.of(url))?);
-                $body
-            }
-            Scheme::Memcached => {
-                let $target = Arc::new(
-                    $crate::protocols::memcached::Memcached::setup(url, setup)
-                        .map_err(|e| e.of(url))?,
-                );
-                $body
-            }
+            Scheme::Redis => with!(p::redis::Redis::setup(url, setup.timeout)),
+            Scheme::Floor => with!(p::floor::Floor::setup(url, setup.timeout)),
+            Scheme::Forebay => with!(p::forebay::Forebay::setup(url, setup)),
+            Scheme::ForebayTls => with!(p::tls::forebay(url, setup)),
+            Scheme::Etcd => with!(p::etcd::Etcd::setup(url, setup)),
+            Scheme::DynamoDb => with!(p::dynamodb::DynamoDb::setup(url, setup)),
+            Scheme::DynamoDbTls => with!(p::tls::dynamodb(url, setup)),
+            Scheme::Memcached => with!(p::memcached::Memcached::setup(url, setup)),
         }
     }};
 }

@@ -4,12 +4,12 @@
 //! the run. It uses no scripts and no network, and follows the system's light or dark theme.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::path::Path;
 
 use super::json::{Report, write_text};
 use super::plots::{self, human_time};
-use super::svg::{STYLE, escape};
+use super::svg::{STYLE, escape, put};
 use super::{LatencySummary, raw_files, workers};
 use crate::calendar::civil_from_days;
 use crate::environment::store::StoreProcess;
@@ -85,10 +85,6 @@ pub(crate) fn card_row(cards: impl IntoIterator<Item = (String, impl Display)>) 
     let card =
         |(value, words)| format!("<div class=\"card\"><b>{value}</b><span>{words}</span></div>");
     format!("<div class=\"cards\">{}</div>", String::from_iter(cards.into_iter().map(card)))
-}
-
-fn put(out: &mut String, words: std::fmt::Arguments<'_>) {
-    out.write_fmt(words).expect("writing to a string does not fail");
 }
 
 fn title(report: &Report) -> String {

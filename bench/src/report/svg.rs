@@ -486,7 +486,8 @@ fn swatch(x: f64, class: &str) -> String {
     format!("<rect class=\"{class}\" x=\"{x:.1}\" y=\"32\" width=\"18\" height=\"11\"/>")
 }
 
-fn put(out: &mut String, words: std::fmt::Arguments<'_>) {
+/// Appends formatted text.
+pub(crate) fn put(out: &mut String, words: std::fmt::Arguments<'_>) {
     out.write_fmt(words).expect("writing to a string does not fail");
 }
 

@@ -121,7 +121,7 @@ impl Recording {
 
 /// What a foreground load sends.
 #[derive(Debug)]
-pub(crate) struct Traffic {
+pub(crate) struct Offer {
     /// Its phases are ignored.
     pub(crate) plan: Plan,
     /// Operations per second.
@@ -142,12 +142,12 @@ impl Foreground {
     /// Starts the load, which lasts until [`Foreground::end`]. Its rows count from `began`.
     pub(crate) fn begin(
         target: Arc<impl Target>,
-        traffic: Traffic,
+        traffic: Offer,
         windows: Windows,
         began: Nanos,
         mut log: Option<RawLogs>,
     ) -> Foreground {
-        let Traffic { plan, rate, shape, records } = traffic;
+        let Offer { plan, rate, shape, records } = traffic;
         let phase = Phase {
             name: "foreground".to_owned(),
             nanos: LONGEST_SECONDS * Nanos::PER_SECOND,

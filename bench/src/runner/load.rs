@@ -112,7 +112,7 @@ fn fresh(number: u64) -> Key {
 
 /// The keys of an open loop of Puts, each with its last acknowledged write.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct LedgerLoad {
     shared: Arc<Shared>,
 }
 
@@ -125,14 +125,14 @@ pub(crate) struct Running {
 
 /// A load that has ended: nothing of it is under way.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct WriteLog {
     began: Instant,
     pub(crate) ended_at: Instant,
     pub(crate) successes: Vec<u64>,
     pub(crate) writes: Writes,
 }
 
-impl Log {
+impl WriteLog {
     /// In the unit of the successes.
     pub(crate) fn nanos_at(&self, at: Instant) -> u64 {
         at.saturating_duration_since(self.began).as_nanos() as u64
@@ -147,9 +147,9 @@ impl Log {
     }
 }
 
-impl Load {
+impl LedgerLoad {
     /// On so many keys, with values of so many bytes.
-    pub(crate) fn new(keys: u32, value_bytes: u32) -> Load {
+    pub(crate) fn new(keys: u32, value_bytes: u32) -> LedgerLoad {
         let count = keys as usize;
         let state = State {
             keys: (1..=count as u64).map(fresh).collect(),
@@ -166,7 +166,7 @@ impl Load {
             state: Mutex::new(state),
             last_success: AtomicU64::new(0),
         };
-        Load { shared: Arc::new(shared) }
+        LedgerLoad { shared: Arc::new(shared) }
     }
 
     /// Sets whether each write goes to a new key.
@@ -177,7 +177,7 @@ impl Load {
     /// Begins to write, `rate` times a second.
     pub(crate) fn begin(&self, table: &Table, rate: u64) -> Running {
         let (shared, table) = (self.shared.clone(), table.clone());
-        let schedule = Schedule::begin(rate, move || {
+        let schedule = Schedule::begin(rate, move |_, _| {
             let mut state = shared.state();
             let key = state.free.pop_front();
             state.writes.asked += u64::from(key.is_some());
@@ -211,11 +211,11 @@ impl Running {
     }
 
     /// Begins no more writes, and waits for those under way.
-    pub(crate) async fn end(self) -> Log {
+    pub(crate) async fn end(self) -> WriteLog {
         let ended_at = Instant::now();
         self.schedule.end().await;
         let state = &mut *self.shared.state();
         let (successes, writes) = (take(&mut state.successes), take(&mut state.writes));
-        Log { began: self.shared.began, ended_at, successes, writes }
+        WriteLog { began: self.shared.began, ended_at, successes, writes }
     }
 }

@@ -17,22 +17,26 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Calls `next` `rate` times a second, and spawns the operation that it returns.
+    /// Calls `next` `rate` times a second, with the operation's number and due time, and spawns what it returns.
     pub(crate) fn begin<F: Future<Output = ()> + Send + 'static>(
         rate: u64,
-        mut next: impl FnMut() -> Option<F> + Send + 'static,
+        mut next: impl FnMut(u64, Instant) -> Option<F> + Send + 'static,
     ) -> Schedule {
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
+        let (stopped, began) = (Arc::clone(&stop), Instant::now());
         let task = tokio::spawn(async move {
-            let (began, mut started, mut in_flight) = (Instant::now(), 0, JoinSet::new());
+            let (mut started, mut in_flight) = (0, JoinSet::new());
             while !stopped.load(Relaxed) {
                 let due = (began.elapsed().as_secs_f64() * rate as f64) as u64;
-                for operation in (started..due).filter_map(|_| next()) {
+                let due_at =
+                    |number| began + Duration::from_secs_f64((number + 1) as f64 / rate as f64);
+                for operation in (started..due).filter_map(|it| next(it, due_at(it))) {
                     in_flight.spawn(operation);
                 }
                 started = due;
-                while in_flight.try_join_next().is_some() {}
+                while let Some(ended) = in_flight.try_join_next() {
+                    ended.expect("an operation does not panic");
+                }
                 tokio::time::sleep(TICK).await;
             }
             in_flight.join_all().await;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use forebay_net::client::Table;
 
-use super::load::Load;
+use super::load::LedgerLoad;
 use super::observe::{self, Seen};
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
@@ -19,11 +19,11 @@ pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) table: Table,
     pub(crate) group: u64,
-    pub(crate) load: Load,
+    pub(crate) load: LedgerLoad,
 }
 
 impl Testbed {
-    pub(crate) fn new(cluster: Cluster, table: Table, load: Load) -> Testbed {
+    pub(crate) fn new(cluster: Cluster, table: Table, load: LedgerLoad) -> Testbed {
         let group = table.description().partitions[0].group.0;
         Testbed { cluster, table, group, load }
     }

@@ -11,7 +11,7 @@ use super::store::{Measured, Round, Servers};
 use crate::compare::contest;
 use crate::error::BenchError;
 use crate::fleet::Place;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::ports::free_address;
 use crate::protocols::dynamodb;
 use crate::runner::observe::poll;
@@ -50,13 +50,13 @@ pub(super) fn load(
     records: &mut Option<u64>,
 ) -> Result<Loaded, BenchError> {
     let (args, api) = (bench.args, free_address()?);
-    let shape = Shape {
+    let shape = Layout {
         nodes,
         api: Some(api),
         tls: true,
         archived: true,
         memory_mib: args.memory_mib,
-        ..Shape::default()
+        ..Layout::default()
     };
     let cluster = Cluster::start_of(&name.replace(' ', "-"), place, &shape)?;
     // It rejects a directory whose name has spaces.

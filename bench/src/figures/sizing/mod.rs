@@ -16,7 +16,7 @@ use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros};
 use crate::error::BenchError;
-use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::cluster::{Cluster, Layout};
 use crate::fleet::ports::free_address;
 use crate::fleet::{Place, client};
 use crate::report::json::Report;
@@ -108,7 +108,7 @@ impl Rig<'_> {
         // Every round includes checkpoints, however few writes a shard gets.
         let lines = "log_segments = 4\ncheckpoint_seconds = 2\n".to_owned();
         let memory_mib = 128 * u64::from(shards);
-        let shape = Shape { shards, api: Some(api), memory_mib, lines, ..Shape::default() };
+        let shape = Layout { shards, api: Some(api), memory_mib, lines, ..Layout::default() };
         let cluster = Cluster::start_of("sizing", &place, &shape)?;
         bench.runner.block_on(async {
             let client = connect(&cluster).await?;

@@ -56,7 +56,7 @@ pub(super) fn run(
         let checks = play(runtime, &mut site, *kind, &mut rng).unwrap_or_else(|error| {
             vec![Check::of("The cluster recovered", Err(error.to_string()))]
         });
-        verify::report(&checks, &site, seed)?;
+        verify::report(&checks, &[site], seed)?;
     }
     println!("\nGame day passed");
     Ok(())

@@ -59,16 +59,9 @@ pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), B
     let checks = world
         .play(runtime)
         .unwrap_or_else(|error| vec![Check::of("The regions recovered", Err(error.to_string()))]);
-    checks.iter().for_each(|check| println!("{}", check.line()));
-    if checks.iter().all(|check| check.passed) {
-        println!("\nGame day passed");
-        return Ok(());
-    }
-    world
-        .sites
-        .iter()
-        .for_each(|site| eprintln!("disk images and logs are kept in {}", site.keep().display()));
-    Err(BenchError::GamedayFailed { seed })
+    verify::report(&checks, &world.sites, seed)?;
+    println!("\nGame day passed");
+    Ok(())
 }
 
 impl World {

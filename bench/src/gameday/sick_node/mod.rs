@@ -75,7 +75,7 @@ pub(super) fn run(
         let mut checks = played
             .unwrap_or_else(|error| vec![Check::of("The cluster serves", Err(error.to_string()))]);
         checks.extend([verify::responses(&ledger), verify::table(runtime, &tables[0], &ledger).0]);
-        verify::report(&checks, &site, seed)?;
+        verify::report(&checks, &[site], seed)?;
     }
     println!("\nGame day passed");
     Ok(())
