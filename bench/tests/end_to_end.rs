@@ -14,6 +14,7 @@ mod hot_partition;
 mod interrupt;
 mod load;
 mod memcached;
+mod memds;
 mod redis;
 mod replication;
 mod report;

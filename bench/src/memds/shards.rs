@@ -5,10 +5,12 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
-    ArchivedRoutesRequest, DescribeNodeReply, RouteChange, RoutesReply, ShardPlace, entry_digest,
+    ArchivedRoutesRequest, DescribeNodeReply, Envelope, IdentityReply, RouteChange, RoutesReply,
+    ShardPlace, entry_digest,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -16,6 +18,7 @@ use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus, even_ran
 use forebay_net::frame::{self, Inbox};
 use forebay_net::machine::SendBuf;
 
+const CLUSTER: ClusterId = ClusterId([1; 16]);
 /// Entries in one answer, as a shard's.
 const SLICE: u64 = 128;
 /// A question without news waits so long: two of a connection follow each other here.
@@ -152,9 +155,12 @@ fn answer(
         let mut out = SendBuf::new();
         let received = inbox.receive(&bytes[..read], |frame| {
             if frame.correlation == frame::SIGN_OF_LIFE {
-                let reply =
+                let node =
                     DescribeNodeReply { node_id: [1; 16], shards: Vec::new(), protocol_version: 1 };
-                return frame::append(&mut out, frame.correlation, &reply);
+                let affiliation = Affiliation::Cluster(ClusterIdentity::of(CLUSTER));
+                let envelope = Envelope { accepts_offer: true, ..Envelope::EMPTY };
+                let reply = IdentityReply { node, affiliation };
+                return frame::append_with(&mut out, frame.correlation, &envelope, &reply);
             }
             let Some(request) = frame.message::<ArchivedRoutesRequest>() else { return };
             let list = if request.tables { tables } else { partitions };
@@ -174,7 +180,7 @@ fn answer(
                 count: list.count,
                 digest: list.digest,
                 nodes: 1,
-                cluster: [1; 16],
+                cluster: CLUSTER.0,
                 peer,
                 is_all: upto == list.count,
                 changes: changes.collect(),
