@@ -75,11 +75,12 @@ class Http(Case):
         self.addCleanup(dev.remove)
         connection = HTTPConnection(urlsplit(dev.url).netloc, timeout=60)
         self.addCleanup(connection.close)
-        for method, origin, expected in [("OPTIONS", page, (200, page)), ("POST", page, (200, page)), ("OPTIONS", "http://other", (405, None))]:
-            connection.request(method, "/", b"{}", {"Origin": origin, "X-Amz-Target": "DynamoDB_20120810.DescribeLimits"})
-            response = connection.getresponse()
-            response.read()
-            self.assertEqual((response.status, response.getheader("Access-Control-Allow-Origin")), expected)
+        for method, path in [("OPTIONS", "/"), ("POST", "/"), ("POST", "/faults")]:
+            for origin, expected in [(page, (200, page)), ("http://other", (403, None))]:
+                connection.request(method, path, b"{}", {"Origin": origin, "X-Amz-Target": "DynamoDB_20120810.DescribeLimits"})
+                response = connection.getresponse()
+                response.read()
+                self.assertEqual((response.status, response.getheader("Access-Control-Allow-Origin")), expected)
 
     def test_a_request_cut_at_any_byte_gets_an_error_while_stalled_clients_wait(self):
         request = post("ListTables", b"{}")

@@ -21,8 +21,9 @@ from unittest import mock
 import boto3
 from botocore import UNSIGNED, xform_name
 from botocore.config import Config
+from botocore.exceptions import ClientError
 from stored import FAKETIME
-from support import CLIENTS, Case, Dev, definition, dev_directory, eventually, forebay
+from support import CLIENTS, ONCE, Case, Dev, definition, dev_directory, eventually, forebay
 from test_indexes import attributes, index
 from test_model import OPERATIONS, listed, sample
 from test_production import Cluster, error_of
@@ -252,6 +253,16 @@ class Site(Cluster):
 shared = functools.cache(Site)
 
 
+def denial_of(call: Callable, body: dict) -> str | None:
+    """The call's error, or DENIED if its only PartiQL statement is denied."""
+    try:
+        response = call(**body)
+        code, members = None, [it.get("Error", {}) for it in response["Responses"]] if "Statements" in body else []
+    except ClientError as error:
+        code, members = error.response["Error"]["Code"], error.response.get("CancellationReasons", [])
+    return DENIED if [it.get("Code") for it in members] == ["AccessDenied"] else code
+
+
 def becomes(code: str | None, call: Callable, **parameters: Any) -> None:
     eventually(lambda: error_of(lambda: call(**parameters)) == code)
 
@@ -277,7 +288,7 @@ class Policies(Case):
         def outcomes(requests: dict[str, list[dict]]) -> Iterator[tuple]:
             for operation, bodies in requests.items():
                 call = next(getattr(it, xform_name(operation)) for it in clients if hasattr(it, xform_name(operation)))
-                yield from ((operation, body, error_of(functools.partial(call, **body))) for body in bodies)
+                yield from ((operation, body, denial_of(call, body)) for body in bodies)
 
         denied = beyond_the_policy(stream, iterator)
         unserved = dict.fromkeys(listed("Operations"), "UnknownOperationException")
@@ -353,7 +364,7 @@ class Policies(Case):
             site.client(site.new_key("guest", "--read", "none")),
             {"TableName": "shared", "Key": {"pk": {"S": "a"}}},
         )
-        allow = table_policy("Allow", "arn:aws:iam::123456789012:user/guest")
+        allow = table_policy("Allow", "arn:aws:iam::000000000000:user/guest")
         self.fails(
             "ValidationException",
             "user/nobody",
@@ -541,6 +552,49 @@ class Policies(Case):
         restart(**clock, FAKETIME="+3700")
         time.sleep(2)  # libfaketime reads its file again.
         self.assertFalse(key_ids() & first)
+
+    def test_the_manuals_variables_give_its_examples_a_session_from_a_token_file(self) -> None:
+        site, url = self.site, self.site.https.ready["dynamodb"]
+        key_of_orders = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}]}
+        site.owner.create_table(**definition("app-orders") | key_of_orders)
+        becomes(None, site.owner.get_item, TableName="app-orders", Key={"id": {"S": "a"}})
+        allow = '{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "arn:aws:dynamodb:*:*:table/app-*"}}'
+        site.run("policies", "put", "app", site.file("app.json", allow))
+        site.run("policies", "attach", "app", "--role", "shop")
+        self.addCleanup(site.run, "policies", "detach", "app", "--role", "shop")
+        directory, token = Path(site.directory, "application"), site.issuer_key.token()
+        (directory / "certificates").mkdir(parents=True)
+        shutil.copy(site.bundle, directory / "certificates/authority.pem")
+        assume = site.client(site.root, service="sts").assume_role_with_web_identity
+        request = {"RoleArn": site.role, "RoleSessionName": "web", "WebIdentityToken": token}
+        becomes(None, assume, **request)
+        becomes(None, site.session(assume(**request)).get_item, TableName="app-orders", Key={"id": {"S": "a"}})
+
+        steps = re.search(r"(?s)```sh\n( *unset .*?)```", (DOCS / "temporary-credentials.md").read_text())[1]
+        steps = steps.replace("https://10.0.0.1:8000", url).replace("/var/run/secrets/forebay/token", site.file("jwt", token))
+        # No program may start unless both endpoints are the router's.
+        steps += f'[ "$AWS_ENDPOINT_URL_STS $AWS_ENDPOINT_URL_DYNAMODB" = "{url} {url}" ] && exec "$@"'
+        environment = {name: value for name, value in os.environ.items() if "REGION" not in name}
+        for language, name, program in [("python", "orders.py", sys.executable), ("js", "orders.mjs", "node")]:
+            example = re.search(f"(?s)```{language}\n(.*?)```", (DOCS / "../start/connect.md").read_text())[1]
+            (directory / name).write_text(example)
+            command = ["sh", "-c", steps, "sh", program, name]
+            ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+            self.assertEqual(ended.stdout, "paid\n", ended.stderr[-2000:])
+
+    def test_dev_enforces_the_policies_of_its_tables_also_after_a_restart(self) -> None:
+        dev = Dev("--nodes", "1", "--like-dynamodb-local")
+        self.addCleanup(dev.remove)
+        dev.client.create_table(**definition("orders", "N"))
+        forebay("admin", "keys", "create", "test", "--read", "none", "--node", dev.node).check_returncode()
+        dev.client.put_resource_policy(ResourceArn=ARN, Policy=table_policy("Deny", "arn:aws:iam::000000000000:user/test"))
+        becomes(DENIED, dev.client.get_item, **read("acme"))
+        dev.client.put_item(**TABLE, Item=key("acme"))
+        dev.kill()
+        dev.start()
+        self.fails(DENIED, "explicit deny in a resource-based policy", dev.connect(ONCE).get_item, **read("acme"))
+        dev.client.delete_resource_policy(ResourceArn=ARN)
+        becomes(None, dev.client.get_item, **read("acme"))
 
     def test_dev_enforces_a_policy_file(self) -> None:
         # `dev` may run as another user, who cannot read the site's directory.

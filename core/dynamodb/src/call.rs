@@ -26,7 +26,9 @@ use forebay_core::routing::Separator;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
-use crate::auth::{Authority, Caller, Directory, Origin, Policy, Reason, RetryIds, Right};
+use crate::auth::{
+    Authority, Caller, Denial, Directory, Origin, Policy, Reason, RetryIds, Right, Verifier,
+};
 use crate::error::{Error, Exception, Result};
 use crate::faults::{Injection, Subject};
 use crate::http::{Request, Response};
@@ -155,6 +157,8 @@ pub struct Call {
     /// The name of the table that the call has asked the system group to describe, because the policies test that
     /// table's tags. None unless the call is waiting for such a description.
     describing: Option<String>,
+    /// For the audit log, if a statement of a batch or a transaction was denied.
+    denial: Option<Box<Denial>>,
 }
 
 impl Call {
@@ -162,14 +166,24 @@ impl Call {
     /// router to send: either the error for an invalid request, or the result of a call of the Security Token Service
     /// (STS), which this function executes itself.
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
+        Call::unverified(request, options, &Verifier::default())
+    }
+
+    /// Like [`Call::new`], but the tables' policies in `stored` bind the call.
+    pub fn unverified(
+        request: Request,
+        options: Options,
+        stored: &Verifier,
+    ) -> std::result::Result<Call, Response> {
         if sts::is_call(&request) {
-            let (caller, origin) = (Caller::of_dev(&request, None), Origin::of_dev(&request));
+            let (caller, origin) =
+                (Caller::of_dev(&request, None, stored), Origin::of_dev(&request));
             return Err(sts::respond(&request, &Directory::of_dev(), Ok(caller), origin, true));
         }
         let namespace =
             if options.separates_tables { Namespace::of(&request) } else { Namespace::default() };
-        let caller =
-            options.policy.map(|it| (Caller::of_dev(&request, Some(it)), Origin::of_dev(&request)));
+        let caller = (options.policy.is_some() || Caller::is_needed_in_dev(&request, stored))
+            .then(|| (Caller::of_dev(&request, options.policy, stored), Origin::of_dev(&request)));
         Call::parse(request, options, namespace, caller).map_err(|error| namespace.hide(error))
     }
 
@@ -262,6 +276,7 @@ impl Call {
             authority,
             is_allowed: false,
             describing: None,
+            denial: None,
         })
     }
 
@@ -437,6 +452,13 @@ impl Call {
             Objection::Denied(error, table) => {
                 self.respond(error.denial(Some(&authority.principal.name), &self.target, &table))
             }
+            Objection::Statements(errors, table) => {
+                let (key, first) =
+                    (Some(&*authority.principal.name), errors.iter().flatten().next());
+                self.denial = first.and_then(|it| it.denial(key, &self.target, &table).denial);
+                let next = self.operation.deny(errors).map(|()| Next::Resolve);
+                self.step(next, false)
+            }
             Objection::UnknownTags(table) => self.find_tags(table),
         })
     }
@@ -446,15 +468,15 @@ impl Call {
     /// copy lacks a table that is new or does not exist.
     ///
     /// An operation that manages a table contacts the system group in any case, so it also asks the system group for
-    /// the tags. Every call in `forebay dev` does the same, because that server has no access list. Any other call that
+    /// the tags. Every call in `forebay dev` does the same, so that a test sees new tags at once. Any other call that
     /// reads or writes items does not ask the system group. Such a call fails with `ServiceUnavailable` until the
     /// router's access list and its cached metadata of the table are both current.
     fn find_tags(&mut self, table: String) -> Step {
-        let is_described = |it: &Authority| it.described.iter().any(|it| it.0 == table);
         let has_record = self.context.tables.iter().any(|it| it.name == table);
-        if has_record && self.context.options.policy.is_none()
-            || self.authority.as_deref().is_some_and(is_described)
-        {
+        let must_wait = |it: &Authority| {
+            has_record && !it.origin.is_dev || it.described.iter().any(|it| it.0 == table)
+        };
+        if self.authority.as_deref().is_some_and(must_wait) {
             let message =
                 "The table's tags, which a policy depends on, have not reached this router yet";
             return self.step(Err(Error::new(Exception::ServiceUnavailable, message)), true);
@@ -489,7 +511,8 @@ impl Call {
         step
     }
 
-    fn respond(&self, response: Response) -> Step {
+    fn respond(&self, mut response: Response) -> Step {
+        response.denial = response.denial.or_else(|| self.denial.clone());
         let injected = self.injection.as_ref().and_then(|it| it.after.as_ref());
         Step::Respond(self.context.namespace.hide(injected.map_or(response, Error::response)))
     }

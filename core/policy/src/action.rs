@@ -68,6 +68,10 @@ const OTHER_SERVICES: &str = "application-autoscaling backup bedrock cloudformat
     cognito-idp datapipeline dax ec2 ecr ecs es events execute-api firehose glue iam kinesis kms lambda logs \
     resource-groups s3 secretsmanager ses sns sqs ssm states tag xray";
 
+pub(crate) fn is_other_service(name: &str) -> bool {
+    OTHER_SERVICES.split(' ').any(|it| it == name)
+}
+
 /// A set of actions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Actions(pub(crate) u128);
@@ -79,7 +83,7 @@ impl Actions {
     pub(crate) fn parse(text: &str) -> Result<Actions, String> {
         let lower = text.to_ascii_lowercase();
         let service = lower.split_once(':').map_or("", |it| it.0);
-        if OTHER_SERVICES.split(' ').any(|it| it == service) {
+        if is_other_service(service) {
             return Ok(Actions(0));
         }
         if lower != "*" && !["dynamodb", "sts"].contains(&service) {

@@ -7,8 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use forebay_core::calendar::days_from_civil;
 use forebay_core::item::Number;
 
-use crate::ACCOUNT;
-use crate::json::{Invalid, Json};
+use crate::arn;
 use crate::key::{Facts, Key, Values};
 use crate::pattern::Pattern;
 
@@ -18,16 +17,16 @@ pub(crate) struct Condition {
     /// The operator and the key, as they were written.
     pub(crate) label: String,
     pub(crate) key: Key,
-    operator: Operator,
+    pub(crate) operator: Operator,
     /// A value passes if it matches one of these or, under a negated operator, none.
-    operands: Vec<Operand>,
+    pub(crate) operands: Vec<Operand>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Operator {
     set: Option<Set>,
     family: Family,
-    is_negated: bool,
+    pub(crate) is_negated: bool,
     if_exists: bool,
 }
 
@@ -45,6 +44,7 @@ enum Family {
     Equals,
     EqualsIgnoreCase,
     Like,
+    Arn,
     Numeric(Accepted),
     Date(Accepted),
     Bool,
@@ -54,7 +54,7 @@ enum Family {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Operand {
+pub(crate) enum Operand {
     Text(Pattern),
     TextInAnyCase(Pattern),
     Number(Accepted, Number),
@@ -84,7 +84,7 @@ impl Operator {
             "StringEquals" | "StringNotEquals" => Family::Equals,
             "StringEqualsIgnoreCase" | "StringNotEqualsIgnoreCase" => Family::EqualsIgnoreCase,
             "StringLike" | "StringNotLike" => Family::Like,
-            "ArnEquals" | "ArnNotEquals" | "ArnLike" | "ArnNotLike" => Family::Like,
+            "ArnEquals" | "ArnNotEquals" | "ArnLike" | "ArnNotLike" => Family::Arn,
             "Bool" => Family::Bool,
             "BinaryEquals" => Family::Binary,
             "IpAddress" | "NotIpAddress" => Family::Address,
@@ -95,11 +95,21 @@ impl Operator {
         Some(Operator { set, family, is_negated: name.contains("Not"), if_exists })
     }
 
-    fn operand(self, key: &Key, text: &str) -> Result<Operand, String> {
+    pub(crate) fn operand(self, key: &Key, text: &str) -> Result<Operand, String> {
         let expected = |what: &str| format!("expected {what}, not {text:?}");
+        let names_principal = matches!(key, Key::PrincipalArn | Key::FederatedProvider);
+        let is_arn = text.trim_start().starts_with("arn:");
+        if names_principal && is_arn {
+            arn::check_account(arn::fields(text)?[4])?;
+        } else if self.family == Family::Arn && !text.starts_with("${") {
+            arn::fields(text)?;
+        }
         let pattern = |has_wildcards| match key {
-            Key::PrincipalArn | Key::FederatedProvider => {
-                Pattern::parse(&in_own_account(text), has_wildcards)
+            Key::PrincipalArn => Pattern::parse(&arn::in_own_account(text), has_wildcards),
+            // An issuer's name is in lower case, and has no slash at its end.
+            Key::FederatedProvider => {
+                let text = arn::in_own_account(text.trim_end_matches('/'));
+                Pattern::parse(&text.to_lowercase(), has_wildcards)
             }
             _ => Pattern::parse(text, has_wildcards),
         };
@@ -108,7 +118,7 @@ impl Operator {
         Ok(match self.family {
             Family::Equals => Operand::Text(pattern(false)?),
             Family::EqualsIgnoreCase => Operand::TextInAnyCase(pattern(false)?),
-            Family::Like => Operand::Text(pattern(true)?),
+            Family::Like | Family::Arn => Operand::Text(pattern(true)?),
             Family::Numeric(accepted) => {
                 Operand::Number(accepted, text.parse().map_err(|_| expected("a number"))?)
             }
@@ -131,18 +141,6 @@ impl Operator {
 }
 
 impl Condition {
-    pub(crate) fn parse(
-        label: String,
-        operator: Operator,
-        key: Key,
-        values: Json<'_>,
-    ) -> Result<Condition, Invalid> {
-        let operand =
-            |at: Json<'_>| operator.operand(&key, &at.scalar()?).map_err(|it| at.invalid(it));
-        let operands = values.elements()?.into_iter().map(operand).collect::<Result<_, _>>()?;
-        Ok(Condition { label, key, operator, operands })
-    }
-
     /// Whether only a request with one of some named values meets the condition.
     pub(crate) fn names_values(&self) -> bool {
         let Operator { set, is_negated, if_exists, .. } = self.operator;
@@ -183,8 +181,13 @@ impl Condition {
         if !facts.spend(steps * self.operands.len()) {
             return !is_allow;
         }
-        let passes =
-            |value: &&str| self.operands.iter().any(|it| it.matches(value, facts)) != is_negated;
+        let passes = |value: &&str| match family.parses(value) {
+            true => self.operands.iter().any(|it| it.matches(value, facts)) != is_negated,
+            false => !is_allow,
+        };
+        // `ReturnValues` has one value on AWS. Its second one here stands for another parameter.
+        let is_single =
+            || self.key == Key::ReturnValues || values.iter().all(|it| *it == values[0]);
         match set {
             _ if family == Family::Null => {
                 self.operands.contains(&Operand::IsAbsent(values.is_empty()))
@@ -193,8 +196,8 @@ impl Condition {
             None if values.is_empty() => is_negated,
             Some(Set::ForAllValues) => values.iter().all(passes),
             Some(Set::ForAnyValue) => values.iter().any(passes),
-            // Without a set prefix, no value may escape the condition.
-            None if is_allow => values.iter().all(passes),
+            // As on AWS, an operator without a set prefix allows no set. Unlike there, no value escapes its Deny.
+            None if is_allow => is_single() && values.iter().all(passes),
             None => values.iter().any(passes),
         }
     }
@@ -245,11 +248,17 @@ impl Operand {
     }
 }
 
-/// Replaces the partition, region and account of an ARN with those that Forebay's principals have.
-fn in_own_account(text: &str) -> String {
-    match text.splitn(6, ':').collect::<Vec<_>>()[..] {
-        ["arn", _, service, _, _, path] => format!("arn:aws:{service}::{ACCOUNT}:{path}"),
-        _ => text.to_owned(),
+impl Family {
+    /// Whether a request's value has the form that these operators compare.
+    fn parses(self, value: &str) -> bool {
+        match self {
+            Family::Numeric(_) => value.parse::<Number>().is_ok(),
+            Family::Date(_) => unix_millis(value).is_some(),
+            Family::Bool => ["true", "false"].iter().any(|it| it.eq_ignore_ascii_case(value)),
+            Family::Address => value.parse::<IpAddr>().is_ok(),
+            Family::Arn => value.starts_with("arn:") && value.splitn(6, ':').count() == 6,
+            _ => true,
+        }
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use crate::action::is_other_service;
+
 /// A condition key that Forebay evaluates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Key {
@@ -98,11 +100,14 @@ impl Key {
             _ if let Some(tag) = tag("aws:requesttag/") => Key::RequestTag(tag.to_owned()),
             _ if let Some(tag) = tag("aws:resourcetag/") => Key::ResourceTag(tag.to_owned()),
             _ => {
+                // An issuer's host need not have a dot, but the prefixes of AWS's own keys are no issuers.
                 let is_issuer = |it: &str| {
                     let host = it.split(['/', ':']).next().unwrap_or_default();
-                    host.contains('.') || host == "localhost"
+                    !["", "arn", "aws", "dynamodb", "http", "https", "saml", "sts"].contains(&host)
+                        && !is_other_service(host)
                 };
-                match lower.rsplit_once(':').filter(|(issuer, _)| is_issuer(issuer)) {
+                let parts = lower.rsplit_once(':').map(|it| (it.0.trim_end_matches('/'), it.1));
+                match parts.filter(|(issuer, _)| is_issuer(issuer)) {
                     // Amazon's and Facebook's logins have their own names for the two claims.
                     Some((issuer, "sub" | "user_id" | "id")) => Key::Subject(issuer.to_owned()),
                     Some((issuer, "aud" | "app_id")) => Key::Audience(issuer.to_owned()),

@@ -9,7 +9,8 @@
 //! | module | job |
 //! |---|---|
 //! | `json` | JSON values with their positions |
-//! | `parse` | statements, principals and resources |
+//! | `parse` | statements and principals |
+//! | `arn` | resources, and the checks of all ARNs |
 //! | `action` | the actions of DynamoDB and STS |
 //! | `key` | the condition keys, and their values in a request |
 //! | `pattern` | wildcards and variables |
@@ -19,10 +20,12 @@
 //!
 //! **Rule (fail closed).** The parser rejects everything that the evaluator would not evaluate. Where a request has no
 //! definite values for a key, such as the partition keys of a Scan, a condition on that key fails in an Allow, and holds
-//! in a Deny.
+//! in a Deny. So does a condition on a value that does not parse, and an invalid value in a [stored](Policy::stored)
+//! policy.
 #![forbid(unsafe_code)]
 
 mod action;
+mod arn;
 mod condition;
 mod evaluate;
 mod json;
@@ -64,6 +67,8 @@ pub struct Policy {
     statements: Vec<Statement>,
     /// The warnings that the parser has found.
     notes: Vec<String>,
+    /// The invalid values of a [stored](Policy::stored) policy.
+    flaws: Vec<Invalid>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

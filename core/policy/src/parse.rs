@@ -1,10 +1,10 @@
-//! Parses a policy's statements, principals and resources.
+//! Parses a policy's statements and principals.
 
 use crate::action::{Action, Actions};
+use crate::arn::{self, check_account, in_own_account, is_account};
 use crate::condition::{Condition, Operator};
 use crate::json::{Invalid, Json, Member};
 use crate::key::Key;
-use crate::pattern::Pattern;
 use crate::{Kind, Listed, POLICY_BYTES_MAX, Policy, Principal, Resource, Statement};
 
 const VERSION: &str = "2012-10-17";
@@ -15,6 +15,16 @@ impl Policy {
     /// # Errors
     /// The first thing that is malformed, or that Forebay would not evaluate.
     pub fn parse(text: &str, kind: Kind) -> Result<Policy, Invalid> {
+        let policy = Policy::stored(text, kind)?;
+        policy.flaws.first().cloned().map_or(Ok(policy), Err)
+    }
+
+    /// Parses a policy that a release with fewer checks may have stored. An invalid resource, principal or operand
+    /// counts against the request, and the rest of the policy keeps its effect.
+    ///
+    /// # Errors
+    /// Anything else is malformed, or would not be evaluated.
+    pub fn stored(text: &str, kind: Kind) -> Result<Policy, Invalid> {
         if text.len() > POLICY_BYTES_MAX {
             let problem = format!("a policy has at most {POLICY_BYTES_MAX} bytes");
             return Err(Invalid { line: 1, column: 1, problem });
@@ -70,21 +80,26 @@ impl Policy {
             };
             return Err(at.invalid(format!("{name} is no element of a statement in {kind}")));
         }
-        let listed = list(action, Actions::parse)?;
-        let named = listed.all.iter().fold(0, |all, it| all | it.0);
-        if named == 0 && !listed.is_negated {
+        let (mut named, is_negated) = (0, action.1);
+        for at in action.0.elements()? {
+            named |= Actions::parse(&at.string()?).map_err(|problem| at.invalid(problem))?.0;
+        }
+        if named == 0 && !is_negated {
             self.notes
                 .push(format!("{label} has only other services' actions, and no effect here"));
             return Ok(());
         }
-        let actions = Actions(if listed.is_negated { !named } else { named });
+        let actions = Actions(if is_negated { !named } else { named });
+        let mut lists = Lists { is_allow, flaws: &mut self.flaws };
         let statement = Statement {
             label,
             is_allow,
             actions,
-            principals: principal.map(|it| principals(it, is_allow)).transpose()?,
-            resources: resource.map(|it| list(it, Resource::parse)).transpose()?,
-            conditions: condition.map_or(Ok(Vec::new()), conditions)?,
+            principals: principal.map(|it| lists.principals(it)).transpose()?,
+            resources: resource
+                .map(|it| lists.read(it, Json::string, Resource::parse))
+                .transpose()?,
+            conditions: condition.map_or(Ok(Vec::new()), |it| lists.conditions(it))?,
         };
         statement.check_issuers(kind).map_err(|problem| at.invalid(problem))?;
         self.statements.push(statement);
@@ -138,56 +153,102 @@ impl<'a> Elements<'a> {
     }
 }
 
-fn list<T>(
-    (value, is_negated): Either<'_>,
-    parse: impl Fn(&str) -> Result<T, String>,
-) -> Result<Listed<T>, Invalid> {
-    let one = |at: Json<'_>| parse(&at.string()?).map_err(|problem| at.invalid(problem));
-    Ok(Listed {
-        is_negated,
-        all: value.elements()?.into_iter().map(one).collect::<Result<_, _>>()?,
-    })
+/// Reads the lists of values in one statement.
+struct Lists<'p> {
+    is_allow: bool,
+    flaws: &'p mut Vec<Invalid>,
 }
 
-fn principals(
-    (value, is_negated): Either<'_>,
-    is_allow: bool,
-) -> Result<Listed<Principal>, Invalid> {
-    if is_negated && is_allow {
-        return Err(value.invalid("NotPrincipal needs the Effect Deny"));
-    }
-    if value.string().is_ok_and(|it| it == "*") {
-        return Ok(Listed { is_negated, all: vec![Principal::Anyone] });
-    }
-    let mut all = Vec::new();
-    for (name, at, value) in value.members()? {
-        let parse = match name.as_str() {
-            "AWS" => Principal::of_aws,
-            "Federated" => Principal::of_issuer,
-            _ => return Err(at.invalid(format!("Forebay has no principals of the type {name}"))),
-        };
-        all.extend(list((value, false), parse)?.all);
-    }
-    if all.is_empty() {
-        Err(value.invalid("no principal is named"))
-    } else {
+impl Lists<'_> {
+    /// Notes each invalid value as a flaw. Where a match would help the request, such a value is left out. Elsewhere
+    /// it stands for what it would match without its account and its spaces, or else for everything.
+    fn read<'a, T>(
+        &mut self,
+        (value, is_negated): Either<'a>,
+        text_of: fn(Json<'a>) -> Result<String, Invalid>,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Listed<T>, Invalid> {
+        let mut all = Vec::new();
+        for at in value.elements()? {
+            let text = text_of(at)?;
+            match parse(&text).map_err(|problem| at.invalid(problem)) {
+                Ok(it) => all.push(it),
+                Err(flaw) => {
+                    if self.is_allow == is_negated {
+                        let widened = parse(&in_own_account(&text)).or_else(|_| parse("*"));
+                        all.push(widened.map_err(|_| flaw.clone())?);
+                    }
+                    self.flaws.push(flaw);
+                }
+            }
+        }
         Ok(Listed { is_negated, all })
+    }
+
+    fn principals(
+        &mut self,
+        (value, is_negated): Either<'_>,
+    ) -> Result<Listed<Principal>, Invalid> {
+        if is_negated && self.is_allow {
+            return Err(value.invalid("NotPrincipal needs the Effect Deny"));
+        }
+        if value.string().is_ok_and(|it| it == "*") {
+            return Ok(Listed { is_negated, all: vec![Principal::Anyone] });
+        }
+        let (members, mut all) = (value.members()?, Vec::new());
+        if members.is_empty() {
+            return Err(value.invalid("no principal is named"));
+        }
+        for (name, at, value) in members {
+            let parse = match name.as_str() {
+                "AWS" => Principal::of_aws,
+                "Federated" => Principal::of_issuer,
+                _ => {
+                    return Err(at.invalid(format!("Forebay has no principals of the type {name}")));
+                }
+            };
+            all.extend(self.read((value, is_negated), Json::string, parse)?.all);
+        }
+        Ok(Listed { is_negated, all })
+    }
+
+    fn conditions(&mut self, block: Json<'_>) -> Result<Vec<Condition>, Invalid> {
+        let mut all = Vec::new();
+        for (name, at, tests) in block.members()? {
+            let operator = Operator::parse(&name);
+            let operator =
+                operator.ok_or_else(|| at.invalid(format!("{name} is no condition operator")))?;
+            for (key_name, at, values) in tests.members()? {
+                let key = Key::parse(&key_name).map_err(|problem| at.invalid(problem))?;
+                let operand = |text: &str| operator.operand(&key, text);
+                let operands = self.read((values, operator.is_negated), Json::scalar, operand)?.all;
+                all.push(Condition {
+                    label: format!("{name} {key_name}"),
+                    key,
+                    operator,
+                    operands,
+                });
+            }
+        }
+        Ok(all)
     }
 }
 
 impl Principal {
     fn of_aws(text: &str) -> Result<Principal, String> {
-        let is_account = text.len() == 12 && text.bytes().all(|it| it.is_ascii_digit());
         match text.splitn(6, ':').collect::<Vec<_>>()[..] {
             ["*"] => Ok(Principal::Anyone),
-            [_] if is_account => Ok(Principal::Account),
-            ["arn", _, "iam", _, _, "root"] => Ok(Principal::Account),
-            ["arn", _, "iam", _, _, path]
+            [account] | ["arn", _, "iam", _, account, "root"]
+                if text.contains(':') || is_account(account) =>
+            {
+                check_account(account).map(|()| Principal::Account)
+            }
+            ["arn", _, "iam", _, account, path]
                 if let Some((kind @ ("user" | "role"), path)) = path.split_once('/')
                     && !path.contains(['*', '?', '$']) =>
             {
                 let name = path.rsplit('/').next().unwrap_or_default();
-                Ok(Principal::Named(format!("{kind}/{name}"), None))
+                check_account(account).map(|()| Principal::Named(format!("{kind}/{name}"), None))
             }
             _ => {
                 Err(format!("expected *, an account, or the ARN of one user or role, not {text:?}"))
@@ -196,57 +257,15 @@ impl Principal {
     }
 
     fn of_issuer(text: &str) -> Result<Principal, String> {
+        if text.starts_with("arn:") {
+            check_account(arn::fields(text)?[4])?;
+        }
         let issuer = text.split_once(":oidc-provider/").map_or(text, |it| it.1);
         match Key::parse(&format!("{issuer}:sub")) {
-            Ok(Key::Subject(issuer)) if !issuer.contains(['*', '?', '$']) => {
+            Ok(Key::Subject(issuer)) if !issuer.contains(['*', '?', '$', ' ']) => {
                 Ok(Principal::Federated(issuer))
             }
             _ => Err(format!("expected arn:aws:iam::ACCOUNT:oidc-provider/ISSUER, not {text:?}")),
         }
     }
-}
-
-impl Resource {
-    fn parse(text: &str) -> Result<Resource, String> {
-        let fields: Vec<&str> = text.splitn(6, ':').collect();
-        let (service, path) = match fields[..] {
-            ["*"] | ["arn", "*"] => ("*", "*"),
-            _ if fields.iter().take(5).any(|it| it.contains("${")) => {
-                return Err("a variable can only be in the last part of an ARN".to_owned());
-            }
-            ["arn", _, service, _, _, path] => (service, path),
-            ["arn", _, service, ..] if text.ends_with('*') => (service, "*"),
-            _ => return Err(format!("expected * or an ARN, not {text:?}")),
-        };
-        let service = Pattern::without_variables(service);
-        let [matches_tables, matches_roles] =
-            ["dynamodb", "iam"].map(|it| service.matches(it, &()));
-        let is_known = ["table/", "global-table/"].iter().any(|kind| {
-            path.starts_with(kind)
-                || path.split_once(['*', '?']).is_some_and(|it| kind.starts_with(it.0))
-        });
-        if matches_tables && !matches_roles && !is_known {
-            return Err(format!(
-                "the last part of a DynamoDB ARN begins with table/, unlike {path:?}"
-            ));
-        }
-        // A shard iterator can be rewritten to name any stream of its table, so a label would not bind GetRecords.
-        let path =
-            path.split_once("/stream/").map_or(path.to_owned(), |it| format!("{}/stream/*", it.0));
-        Ok(Resource { matches_tables, matches_roles, path: Pattern::parse(&path, true)? })
-    }
-}
-
-fn conditions(block: Json<'_>) -> Result<Vec<Condition>, Invalid> {
-    let mut all = Vec::new();
-    for (name, at, tests) in block.members()? {
-        let operator = Operator::parse(&name);
-        let operator =
-            operator.ok_or_else(|| at.invalid(format!("{name} is no condition operator")))?;
-        for (key_name, at, values) in tests.members()? {
-            let key = Key::parse(&key_name).map_err(|problem| at.invalid(problem))?;
-            all.push(Condition::parse(format!("{name} {key_name}"), operator, key, values)?);
-        }
-    }
-    Ok(all)
 }

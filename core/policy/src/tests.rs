@@ -53,8 +53,8 @@ fn each_operator_accepts_and_rejects() {
         ("StringEquals", json!("${aws:username, 'nobody'}"), "nobody", ""),
         ("StringEquals", json!(["x${aws:username}", "y"]), "y", "x"),
         ("StringNotLike", json!("a*"), "ba", "a"),
-        ("ArnLike", json!("arn:*:x"), "arn:a:x", "arn:a:y"),
-        ("NumericEquals", json!(10), "1e1", "x"),
+        ("ArnLike", json!("arn:*:s3:::x"), "arn:a:s3:::x", "arn:a:s3:::y"),
+        ("NumericEquals", json!(10), "1e1", "11"),
         ("NumericNotEquals", json!("10"), "11", "10.0"),
         (
             "NumericLessThan",
@@ -108,15 +108,15 @@ fn absent_several_and_unbounded_values() {
 }
 
 #[test]
-fn a_deny_wins_and_arns_match_in_any_partition_region_and_account() {
+fn a_deny_wins_and_arns_match_in_any_partition_and_region() {
     let policy = parse(
         Kind::Identity,
         json!([
-            { "Effect": "Allow", "NotAction": "dynamodb:delete*", "Resource": "arn:aws-cn:dynamodb:x:1:table/Game*" },
+            { "Effect": "Allow", "NotAction": "dynamodb:delete*", "Resource": "arn:aws-cn:dynamodb:x:*:table/Game*" },
             { "Effect": "Deny", "Action": "dynamodb:Query", "NotResource": "arn:aws:dynamodb:*:*:table/*/index/${aws:username}" },
-            { "Effect": "Allow", "Action": "*", "Resource": "arn:aws:iam::1:*" },
+            { "Effect": "Allow", "Action": "*", "Resource": "arn:aws:iam::*" },
             { "Effect": "Deny", "Action": "*", "Resource": "*",
-              "Condition": { "StringEquals": { "aws:PrincipalArn": "arn:aws:iam::123456789012:user/eve" } } },
+              "Condition": { "StringEquals": { "aws:PrincipalArn": "arn:aws:iam::000000000000:user/eve" } } },
         ]),
     );
     let (policy, name) = (policy.unwrap(), [("aws:username", &["ann"][..])]);
@@ -136,13 +136,18 @@ fn a_deny_wins_and_arns_match_in_any_partition_region_and_account() {
 
 #[test]
 fn principals_match_by_id() {
-    let ann = json!({ "AWS": "arn:aws:iam::1:user/staff/ann" });
+    let ann = json!({ "AWS": "arn:aws:iam::000000000000:user/staff/ann" });
     for (kind, element, principal, [own, other]) in [
         ("Allow", "Principal", &ann, [Effect::Allow, Effect::Silent]),
         ("Deny", "NotPrincipal", &ann, [Effect::Silent, Effect::Deny]),
         ("Allow", "Principal", &json!("*"), [Effect::Allow; 2]),
-        ("Allow", "Principal", &json!({ "AWS": "123456789012" }), [Effect::Delegated; 2]),
-        ("Deny", "Principal", &json!({ "AWS": "arn:aws:iam::1:root" }), [Effect::Deny; 2]),
+        ("Allow", "Principal", &json!({ "AWS": "000000000000" }), [Effect::Delegated; 2]),
+        (
+            "Deny",
+            "Principal",
+            &json!({ "AWS": "arn:aws:iam::000000000000:root" }),
+            [Effect::Deny; 2],
+        ),
     ] {
         let statement =
             json!({ "Effect": kind, element: principal, "Action": "*", "Resource": "*" });
@@ -162,7 +167,7 @@ fn a_web_identity_needs_a_statement_that_names_its_audience_and_subject() {
             json!({ "Effect": "Allow", "Action": "sts:*", "Principal": principal, "Condition": condition }),
         )
     };
-    let issuer = || json!({ "Federated": "arn:aws:iam::1:oidc-provider/id.example/a" });
+    let issuer = || json!({ "Federated": "arn:aws:iam::000000000000:oidc-provider/id.example/a" });
     let both = |operator: &str, subject| json!({ operator: { "id.example/a:aud": "x", "id.example/a:sub": subject } });
     for condition in [
         json!({ "StringEquals": { "id.example/a:aud": "x" } }),
@@ -285,4 +290,98 @@ fn a_policy_requires_the_tags_of_its_variables_without_defaults() {
     });
     let policy = parse(Kind::Identity, statement).unwrap();
     assert_eq!(Vec::from_iter(policy.required_tags()), ["team", "tenant"]);
+}
+
+#[test]
+fn a_value_that_does_not_parse_counts_against_the_request() {
+    for (operator, operand) in [
+        ("NotIpAddress", "10.0.0.0/8"),
+        ("IpAddress", "10.0.0.0/8"),
+        ("ArnNotLike", "arn:aws:s3:::*"),
+        ("ForAnyValue:NumericNotEquals", "1"),
+        ("ForAllValues:DateNotEquals", "2026-01-01"),
+        ("Bool", "false"),
+    ] {
+        assert_eq!(holds(operator, json!(operand), &["x"]), [false, true], "{operator}");
+    }
+}
+
+#[test]
+fn an_operator_without_a_set_prefix_allows_no_key_with_several_values() {
+    assert_eq!(holds("StringEquals", json!(["a", "b"]), &["a", "b"]), [false, true]);
+    assert_eq!(holds("StringEquals", json!(["a", "b"]), &["a", "a"]), [true; 2]);
+}
+
+#[test]
+fn a_mistyped_or_foreign_arn_is_rejected_and_counts_against_the_request_once_stored() {
+    // Whether a stored Deny spares other tables, because the ARN's table is plain to see.
+    for (arn, spares_others) in [
+        ("arn:aws:dynamodb:us-east-1:table/Game*", false),
+        ("arn:aws:dynamodb:table/Game*", false),
+        ("arn:dynamodb:us-east-1:000000000000:table/Game*", false),
+        ("arn:aws:dynamdb:*:*:table/GameScores", false),
+        ("arn:aws:dynamodb:*:*:table/GameScores/", false),
+        ("arn:aws:dynamodb:*:*:table/Game Scores", false),
+        ("arn:aws:dynamodb:123456789012:*", false),
+        ("arn:aws:dynamodb:*:*:table/GameScores ", true),
+        ("arn:aws:dynamodb:*:123456789012:table/GameScores", true),
+    ] {
+        let stored = |kind: &str, element: &str, resource| {
+            let text = json!({ "Statement": { "Effect": kind, "Action": "*", element: [arn] } });
+            assert!(Policy::parse(&text.to_string(), Kind::Identity).is_err(), "{arn}");
+            let policy = Policy::stored(&text.to_string(), Kind::Identity).unwrap();
+            effect(&policy, Action::GetItem, resource, &[])
+        };
+        for element in ["Resource", "NotResource"] {
+            assert_eq!(stored("Allow", element, TABLE), Effect::Silent, "{arn} {element}");
+            assert_eq!(stored("Deny", element, TABLE), Effect::Deny, "{arn} {element}");
+        }
+        assert_eq!(stored("Deny", "Resource", "table/a") == Effect::Silent, spares_others, "{arn}");
+    }
+    let valid = ["arn:aws:dynamodb:*", "arn:aws:dynamodb:eu-west-1:*", "arn:aws:s3:::a b/*"];
+    parse(Kind::Identity, json!({ "Effect": "Deny", "Action": "*", "Resource": valid })).unwrap();
+}
+
+#[test]
+fn a_principal_of_another_account_is_rejected_and_gains_nothing_once_stored() {
+    let ann = "arn:aws:iam::123456789012:user/ann";
+    let by_condition = |operator: &str| json!({ "Principal": "*", "Condition": { operator: { "aws:PrincipalArn": ann } } });
+    for (kind, mut statement, expected) in [
+        ("Allow", json!({ "Principal": { "AWS": ann } }), Effect::Silent),
+        ("Allow", json!({ "Principal": { "AWS": "123456789012" } }), Effect::Silent),
+        ("Allow", by_condition("ArnEquals"), Effect::Silent),
+        ("Deny", json!({ "Principal": { "AWS": ann } }), Effect::Deny),
+        ("Deny", json!({ "NotPrincipal": { "AWS": ann } }), Effect::Deny),
+        ("Deny", by_condition("StringEquals"), Effect::Deny),
+        ("Deny", by_condition("ArnNotEquals"), Effect::Deny),
+    ] {
+        for (name, value) in [("Effect", kind), ("Action", "*"), ("Resource", "*")] {
+            statement[name] = json!(value);
+        }
+        let text = json!({ "Statement": statement }).to_string();
+        let problem = Policy::parse(&text, Kind::Resource).unwrap_err().problem;
+        assert!(problem.contains("another account"), "{problem}");
+        let mut policy = Policy::stored(&text, Kind::Resource).unwrap();
+        policy.bind(|_| Some("ID".to_owned()));
+        let facts = [("aws:PrincipalArn", &["arn:aws:iam::000000000000:user/ann"][..])];
+        assert_eq!(effect(&policy, Action::GetItem, TABLE, &facts), expected, "{text}");
+    }
+}
+
+#[test]
+fn an_issuer_may_end_in_a_slash_and_needs_no_dot() {
+    for written in ["sts.example.net/1234/", "keycloak:8443/realms/shop"] {
+        let [audience, subject] = ["aud", "sub"].map(|it| format!("{written}:{it}"));
+        let statement = json!({
+            "Effect": "Allow", "Action": "sts:*", "Condition": { "StringEquals": { audience: "x", subject: "x" } },
+            "Principal": { "Federated": format!("arn:aws:iam::000000000000:oidc-provider/{written}") },
+        });
+        let name = written.trim_end_matches('/');
+        let [audience, subject] = ["aud", "sub"].map(|it| format!("{name}:{it}"));
+        let facts = Given(&[(&audience, &["x"]), (&subject, &["x"])]);
+        let (who, action) = (Who::WebIdentity(name), Action::AssumeRoleWithWebIdentity);
+        let question = Question { who, action, resource: "role/a", facts: &facts };
+        assert_eq!(parse(Kind::Trust, statement).unwrap().effect(&question), Effect::Allow);
+    }
+    assert!(["saml:sub", "https://a.b:sub"].iter().all(|it| Key::parse(it).is_err()));
 }

@@ -108,17 +108,18 @@ pub(crate) struct Origin {
     pub(crate) address: Option<IpAddr>,
     pub(crate) is_https: bool,
     pub(crate) unix_seconds: u64,
+    pub(crate) is_dev: bool,
 }
 
 impl Origin {
     pub(crate) fn of(request: &Request, unix_seconds: u64) -> Origin {
-        Origin { address: request.source, is_https: request.is_https, unix_seconds }
+        Origin { address: request.source, is_https: request.is_https, unix_seconds, is_dev: false }
     }
 
     /// The same in `dev`, whose ring does not learn the addresses of its local clients.
     pub(crate) fn of_dev(request: &Request) -> Origin {
         let address = request.source.or(Some(core::net::Ipv4Addr::LOCALHOST.into()));
-        Origin { address, ..Origin::of(request, request.unix_seconds) }
+        Origin { address, is_dev: true, ..Origin::of(request, request.unix_seconds) }
     }
 }
 
@@ -145,7 +146,7 @@ pub(crate) struct Authority {
     resources: Option<Arc<Resources>>,
     /// The tables that the call has had to look up, each with its tags, or with None if it does not exist.
     pub(crate) described: Vec<(String, Option<Tags>)>,
-    origin: Origin,
+    pub(crate) origin: Origin,
 }
 
 /// The keys that describe the sender.
@@ -237,21 +238,29 @@ impl Authority {
     /// The tags of the table with this name, if the router knows them. `Some(None)` means that no such table exists.
     pub(crate) fn tags(&self, table: &str) -> Option<Option<&Tags>> {
         let described = self.described.iter().find(|it| it.0 == table).map(|it| it.1.as_ref());
-        described.or_else(|| Some(Some(&**self.resources.as_ref()?.tags.get(table)?)))
+        // `dev` looks the tags up for each call, so that a test sees a change at once.
+        let resources = self.resources.as_ref().filter(|_| !self.origin.is_dev);
+        described.or_else(|| Some(Some(&**resources?.tags.get(table)?)))
     }
 
-    /// The policy of the table or streams that the question is about.
-    pub(super) fn resource_policy(&self, question: &Question<'_>) -> Option<&Policy> {
+    /// The policy of the table or streams that the question is about. `table` is the name in the cluster, which has a
+    /// prefix if `dev` separates its callers' tables.
+    pub(super) fn resource_policy(&self, table: &str, question: &Question<'_>) -> Option<&Policy> {
         let resources = Some(&self.resources.as_ref()?.policies).filter(|it| !it.is_empty())?;
-        let mut parts = question.resource.strip_prefix("table/")?.split('/');
-        resources.get(parts.next()?)?[usize::from(parts.next() == Some("stream"))].as_deref()
+        let is_stream = question.resource.split('/').nth(2) == Some("stream");
+        resources.get(table)?[usize::from(is_stream)].as_deref()
     }
 
     /// Decides on an action of DynamoDB. `has_right` says whether the key's rights suffice for it.
-    pub(crate) fn decide(&self, question: &Question<'_>, has_right: bool) -> Result<(), Reason> {
+    pub(crate) fn decide(
+        &self,
+        table: &str,
+        question: &Question<'_>,
+        has_right: bool,
+    ) -> Result<(), Reason> {
         use Action::*;
         let effect =
-            self.resource_policy(question).map_or(Effect::Silent, |it| it.effect(question));
+            self.resource_policy(table, question).map_or(Effect::Silent, |it| it.effect(question));
         // As in DynamoDB, a table's policy grants no access to its backups, and creates no tables.
         let cannot_grant = matches!(
             question.action,
@@ -259,6 +268,7 @@ impl Authority {
                 | ImportTable
                 | RestoreTableFromBackup
                 | RestoreTableToPointInTime
+                | ListBackups
                 | DescribeBackup
                 | DeleteBackup
                 | DescribeExport

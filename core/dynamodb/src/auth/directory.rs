@@ -130,7 +130,7 @@ impl std::fmt::Debug for Directory {
 }
 
 fn compile(document: &Document, kind: Kind) -> Arc<Policy> {
-    let Ok(mut policy) = Policy::parse(&document.text, kind) else { return Arc::clone(&DENY_ALL) };
+    let Ok(mut policy) = Policy::stored(&document.text, kind) else { return Arc::clone(&DENY_ALL) };
     policy.bind(|name| document.principals.get(name).cloned());
     Arc::new(policy)
 }

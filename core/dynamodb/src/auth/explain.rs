@@ -33,6 +33,7 @@ impl Facts for Given<'_> {
             self.action,
             GetRecords
                 | GetShardIterator
+                | DescribeImport
                 | ExportTableToPointInTime
                 | RestoreTableFromBackup
                 | RestoreTableToPointInTime
@@ -66,7 +67,7 @@ fn needed(action: Action) -> &'static [Right] {
     use Action::*;
     match action {
         GetItem | BatchGetItem | Query | Scan | SearchVectors | PartiQLSelect
-        | ConditionCheckItem | GetRecords | GetShardIterator => &[Right::Read],
+        | ConditionCheckItem | GetRecords | GetShardIterator | DescribeImport => &[Right::Read],
         PutItem | UpdateItem | DeleteItem | BatchWriteItem | PartiQLInsert | PartiQLUpdate
         | PartiQLDelete => &[Right::Write],
         PutResourcePolicy | DeleteResourcePolicy => &[Right::Read, Right::Write, Right::Admin],
@@ -153,7 +154,8 @@ impl Caller<'_> {
         let name = action.strip_prefix("dynamodb:").unwrap_or(action);
         let action = Action::named(name).filter(|it| it.to_string().starts_with("dynamodb:"));
         let action = action.ok_or_else(|| format!("{name} is no action of DynamoDB"))?;
-        let authority = self.authority(Origin { address: None, is_https: true, unix_seconds });
+        let authority =
+            self.authority(Origin { address: None, is_https: true, unix_seconds, is_dev: false });
         let table = resource.split('/').nth(1).unwrap_or_default();
         let mut given = Given { values: Vec::new(), action, table, authority: &authority };
         for (key, value) in context {
@@ -177,11 +179,13 @@ impl Caller<'_> {
         let own =
             principal.policies.iter().map(|(name, policy)| (format!("policy {name}"), &**policy));
         for (name, policy) in own.chain(
-            authority.resource_policy(&question).map(|it| ("resource policy".to_owned(), it)),
+            authority
+                .resource_policy(table, &question)
+                .map(|it| ("resource policy".to_owned(), it)),
         ) {
             details.extend(policy.explain(&question).iter().map(|line| format!("{name}: {line}")));
         }
-        let decision = authority.decide(&question, has_right);
+        let decision = authority.decide(table, &question, has_right);
         let summary = match decision {
             Ok(()) => format!("allowed: {action} on {resource}"),
             Err(reason) => format!("denied: {action} on {resource}, {}", reason.cause(action)),

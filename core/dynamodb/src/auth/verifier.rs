@@ -22,7 +22,7 @@ const SESSIONS_MAX: usize = 4096;
 /// Checks SigV4 signatures against the cluster's access keys and sessions.
 #[derive(Default)]
 pub struct Verifier {
-    directory: Directory,
+    pub(super) directory: Directory,
     /// The cached sessions, by the access key id of their temporary credentials. Each value is the session token, and
     /// the credential that was unsealed from that token.
     sessions: HashMap<String, (String, Credential)>,

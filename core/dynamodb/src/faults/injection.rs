@@ -105,7 +105,7 @@ fn shards_throttle(call: &Subject<'_>) -> NativeReply {
 
 fn throttle(call: &Subject<'_>, table: Option<&String>) -> Error {
     let uses_units = matches!(call.right, Some(Right::Read | Right::Write))
-        && !matches!(call.name, "SearchVectors" | "GetShardIterator");
+        && !matches!(call.name, "SearchVectors" | "GetShardIterator" | "DescribeImport");
     match table {
         _ if call.name == "GetRecords" => Error::new(Exception::LimitExceeded, "Rate exceeded"),
         Some(table) if uses_units => {

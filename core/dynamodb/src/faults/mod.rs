@@ -91,13 +91,9 @@ pub struct Faults {
 
 impl Faults {
     /// Responds to a request for `/faults`: POST replaces the rules, and GET shows them. None for any other request.
-    pub fn serve(&mut self, request: &Request, is_allowed_origin: bool) -> Option<Response> {
+    pub fn serve(&mut self, request: &Request) -> Option<Response> {
         if request.head.path() != b"/faults" {
             return None;
-        }
-        // A browser sends a plain POST without a preflight request.
-        if request.has_header("Origin") && !is_allowed_origin {
-            return Some(Response::preflight(false));
         }
         if request.method == Method::Post {
             match Faults::parse(&request.body) {
@@ -171,7 +167,10 @@ impl Rule {
     fn matching_tables(&self, call: &Subject<'_>) -> Option<Vec<String>> {
         let is_meant = match &self.operation {
             Some(name) => name == call.name,
-            None => matches!(call.right, Some(Right::Read | Right::Write)),
+            None => {
+                matches!(call.right, Some(Right::Read | Right::Write))
+                    && call.name != "DescribeImport"
+            }
         };
         let is_possible = match self.fault {
             // DynamoDB processes at least one item, so an application's loop always ends.

@@ -91,7 +91,9 @@ impl Request {
         Ok(())
     }
 
-    pub(crate) fn has_header(&self, name: &str) -> bool {
+    /// Whether the request has a header of this name.
+    #[must_use]
+    pub fn has_header(&self, name: &str) -> bool {
         self.head.header(name).is_some()
     }
 

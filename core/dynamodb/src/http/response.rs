@@ -77,13 +77,14 @@ impl Response {
         Error::new(Exception::ServiceUnavailable, message).response()
     }
 
-    /// The response to `OPTIONS`, by which a browser asks whether its page's origin is allowed.
+    /// The response to `OPTIONS`, by which a browser asks whether its page's origin is allowed. `dev` refuses any
+    /// request from another origin in the same way.
     #[must_use]
     pub fn preflight(is_allowed: bool) -> Response {
         let message = "The origin is not allowed; see allowed_origins in [dynamodb], or `forebay dev --allow-origin`";
         match is_allowed {
             true => Response::json(200, Vec::new()),
-            false => Response { status: 405, ..Error::validation(message).response() },
+            false => Response { status: 403, ..Error::validation(message).response() },
         }
     }
 

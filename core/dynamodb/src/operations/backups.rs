@@ -6,6 +6,7 @@ use super::names::{backup_arn, checked_table_name, optional_name, table_name};
 use super::needs::{Asked, Asker, Need};
 use super::table_description::{INDEX_LISTS, Table};
 use super::{Context, Next, Operation, Parsed, archive_call};
+use crate::auth::Right;
 use crate::backup::{BackupAction, BackupDefect, BackupError, BackupFault, BackupInfo};
 use crate::error::{Exception, Result};
 use crate::json::Params;
@@ -200,6 +201,12 @@ pub(super) fn list(params: &mut Params<'_>) -> Parsed {
 }
 
 impl Operation for List {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let on_table = Need::new(asker.action(), Right::Describe, &self.table);
+        asker.heed_denies(&on_table)?;
+        asker.ask(&Need { part: Some(("backup", "*")), ..on_table })
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.table)
     }

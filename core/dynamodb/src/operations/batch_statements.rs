@@ -17,7 +17,7 @@ const STATEMENTS_MAX: usize = 25;
 /// What became of a statement.
 #[derive(Debug)]
 enum Outcome {
-    /// It is invalid, or its lookup failed. The response names no table.
+    /// It is invalid or denied, or its lookup failed. The response names no table.
     Rejected(Error),
     Failed {
         table_name: String,
@@ -93,10 +93,20 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 
 impl Operation for BatchStatements {
     fn ask(&self, asker: &Asker<'_>) -> Asked {
-        self.pending.iter().try_for_each(|Pending { prepared, .. }| {
+        let mut results = self.pending.iter().map(|Pending { prepared, .. }| {
             let place = self.table_names.binary_search(prepared.table_name()).ok();
             prepared.ask(asker, place.and_then(|it| asker.table(it)), self.report)
-        })
+        });
+        // An invalid batch fails as a whole, with an error that a denied caller must not get.
+        if asker.is_valid { Asker::each_statement(results) } else { results.try_for_each(|it| it) }
+    }
+
+    fn deny(&mut self, errors: Vec<Option<Error>>) -> Result<()> {
+        let denied = self.pending.iter().zip(errors);
+        self.outcomes
+            .extend(denied.filter_map(|(it, error)| Some((it.place, Outcome::Rejected(error?)))));
+        self.pending.retain(|it| !self.outcomes.contains_key(&it.place));
+        Ok(())
     }
 
     fn table_names(&self) -> &[String] {

@@ -192,6 +192,11 @@ pub(crate) trait Operation: Debug + Send {
         None
     }
 
+    /// Handles [`Objection::Statements`]: fails, or goes on without the statements that have an error.
+    fn deny(&mut self, errors: Vec<Option<Error>>) -> Result<()> {
+        Err(cancelled(errors))
+    }
+
     /// Fails, or goes on without the table at this index of [`Operation::table_names`] and removes it there.
     fn lookup_failed(&mut self, _index: usize, error: Error) -> Result<()> {
         Err(error)
@@ -291,7 +296,8 @@ pub(crate) fn parse(
             "DescribeExport" => (|it| transfers::describe(it, Export), Some(Right::Describe)),
             "ListExports" => (|it| transfers::list(it, Export), Some(Right::Describe)),
             "ImportTable" => (transfers::import, Some(Right::Admin)),
-            "DescribeImport" => (|it| transfers::describe(it, Import), Some(Right::Describe)),
+            // A failure's message can quote an item.
+            "DescribeImport" => (|it| transfers::describe(it, Import), Some(Right::Read)),
             "ListImports" => (|it| transfers::list(it, Import), Some(Right::Describe)),
             "DescribeLimits" => (table::describe_limits, None),
             "DescribeEndpoints" => (table::describe_endpoints, None),

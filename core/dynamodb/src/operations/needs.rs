@@ -38,6 +38,9 @@ pub(crate) enum Objection {
     /// The request is denied. The fields are the error for the client, and the name of the table to which access was
     /// denied.
     Denied(Error, String),
+    /// Some PartiQL statements of a batch or a transaction are denied. The fields are each statement's error, and the
+    /// table of the first denied one.
+    Statements(Vec<Option<Error>>, String),
     /// A policy tests the tags of a table, and the router does not know those tags. The field is the table's name.
     UnknownTags(String),
 }
@@ -257,6 +260,8 @@ impl Asking<'_> {
     fn resource_tag(&self, key: &str) -> Values<'_> {
         let Asking { asker, need, .. } = self;
         let record = asker.context.tables.iter().find(|it| it.name == need.table);
+        // A restore needs the admin right for its new table, whose items it only writes.
+        let reads_items = need.returns_all && !matches!(need.right, Some((Right::Admin, _)));
         match asker.authority.tags(need.table) {
             _ if need.table == "*" => Values::Absent,
             Some(Some(tags))
@@ -268,7 +273,7 @@ impl Asking<'_> {
             // The table does not exist, but the request may still reach its data: the history, backups and exports of a
             // deleted table remain. The deleted table's tags are lost, so the tag's value is `Unbounded`. A condition
             // on the tag then gets the result that is worse for the request.
-            Some(None) if record.is_none() && (need.returns_all || need.part.is_some()) => {
+            Some(None) if record.is_none() && (reads_items || need.part.is_some()) => {
                 Values::Unbounded
             }
             Some(None) if record.is_none() => Values::Absent,
@@ -348,15 +353,42 @@ impl<'a> Asker<'a> {
     }
 
     pub(super) fn ask(&self, need: &Need<'_>) -> Asked {
+        self.decide(need)?.map_err(|reason| self.denial(need, reason))
+    }
+
+    /// Like [`Asker::ask`], but only a Deny objects.
+    pub(super) fn heed_denies(&self, need: &Need<'_>) -> Asked {
+        match self.decide(need)? {
+            Err(reason @ Reason::Explicit(_)) => Err(self.denial(need, reason)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Combines the results for the statements of a batch or a transaction, each of which is denied by itself.
+    pub(super) fn each_statement(results: impl Iterator<Item = Asked>) -> Asked {
+        let (mut errors, mut first_table) = (Vec::new(), None);
+        for result in results {
+            errors.push(match result.map_err(|it| *it) {
+                Ok(()) => None,
+                Err(Objection::Denied(error, table)) => {
+                    first_table.get_or_insert(table);
+                    Some(error)
+                }
+                Err(other) => return Err(Box::new(other)),
+            });
+        }
+        first_table.map_or(Ok(()), |table| Err(Box::new(Objection::Statements(errors, table))))
+    }
+
+    fn decide(&self, need: &Need<'_>) -> Result<Result<(), Reason>, Box<Objection>> {
         let (principal, resource) = (&self.authority.principal, self.resource(need));
         let facts = Asking { asker: self, need, lacks_tags: Cell::new(false) };
         let has_right = need.right.map_or_else(
             || principal.may_list(),
             |(right, table)| principal.rights.allow(right, table),
         );
-        let decision = self
-            .authority
-            .decide(&self.authority.question(need.action, &resource, &facts), has_right);
+        let question = self.authority.question(need.action, &resource, &facts);
+        let decision = self.authority.decide(need.table, &question, has_right);
         if self.steps.get() > STEPS_MAX {
             let message =
                 "The request names too many attributes for the conditions in the caller's policies";
@@ -366,7 +398,7 @@ impl<'a> Asker<'a> {
         if facts.lacks_tags.get() {
             return Err(Box::new(Objection::UnknownTags(need.table.to_owned())));
         }
-        decision.map_err(|reason| self.denial(need, reason))
+        Ok(decision)
     }
 
     fn denial(&self, need: &Need<'_>, reason: Reason) -> Box<Objection> {

@@ -3,13 +3,14 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::table::TableStatus;
+use forebay_policy::Action;
 use serde_json::json;
 
 use super::create_table::Declared;
 use super::encryption::Encryption;
 use super::index_definition::read_choice;
 use super::names::{backup_arn, checked_table_name, optional_table_name};
-use super::needs::{Asked, Asker, Need};
+use super::needs::{Asked, Asker, Keys, Need};
 use super::table_description::{Table, describe_request};
 use super::vector_definition::{VectorDefinition, read_list};
 use super::{Context, Next, Operation, Parsed, archive_call};
@@ -108,12 +109,22 @@ fn read_vector_choice(params: &mut Params<'_>) -> Result<IndexChoice> {
 
 impl Operation for Restore {
     fn ask(&self, asker: &Asker<'_>) -> Asked {
-        asker.ask_for_tables(self, |need| match (&self.point, need.right) {
-            (RestorePoint::Backup(id), Some((Right::Read, _))) => {
-                Need { part: Some(("backup", id)), ..need }
-            }
-            _ => need,
-        })
+        use Action::{BatchWriteItem, DeleteItem, GetItem, PutItem, Query, Scan, UpdateItem};
+        let all_items = |action, right, table| Need {
+            keys: Keys::All,
+            returns_all: true,
+            ..Need::new(action, right, table)
+        };
+        // As in DynamoDB, the new table needs the actions on items instead of the restore's own.
+        for action in [Scan, Query, GetItem, PutItem, UpdateItem, DeleteItem, BatchWriteItem] {
+            asker.ask(&all_items(action, Right::Admin, &self.target.name))?;
+        }
+        asker.heed_denies(&Need::new(asker.action(), Right::Admin, &self.target.name))?;
+        let part = match &self.point {
+            RestorePoint::Backup(id) => Some(("backup", id.as_str())),
+            _ => None,
+        };
+        asker.ask(&Need { part, ..all_items(asker.action(), Right::Read, &self.source) })
     }
 
     fn resources(&self) -> &[String] {

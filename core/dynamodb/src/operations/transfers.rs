@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use forebay_core::table::validate_table_name;
+use forebay_policy::ACCOUNT;
 use serde_json::{Value, json};
 
 use super::create_table::{self, Create};
@@ -163,10 +164,15 @@ fn table_arn(params: &mut Params<'_>) -> Result<String> {
     Ok(arn.map_or(ALL_TABLES.to_owned(), |arn| checked_table_name(params, "TableArn", &arn)))
 }
 
-/// The bucket and the prefix. The operator vouches for the bucket's owner.
+/// The bucket and the prefix. Every allowed bucket counts as the cluster's own.
 fn location(params: &mut Params<'_>, prefix: &str) -> Result<(String, String)> {
     let bucket = params.require("S3Bucket").sized_text("S3Bucket", 1..=255)?.unwrap_or_default();
-    params.sized_text("S3BucketOwner", 12..=12)?;
+    if params.sized_text("S3BucketOwner", 12..=12)?.is_some_and(|it| it != ACCOUNT) {
+        params.check_constraints()?;
+        return Err(Error::validation(format!(
+            "Forebay cannot check that another account owns a bucket. Omit S3BucketOwner, or set it to {ACCOUNT}"
+        )));
+    }
     Ok((bucket.into(), params.sized_text(prefix, 0..=1024)?.unwrap_or_default().into()))
 }
 

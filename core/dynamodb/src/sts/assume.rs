@@ -80,8 +80,11 @@ impl Wanted {
                 "A session has at most {POLICY_NAMES_MAX} PolicyArns, and {TAGS_MAX} tags whose keys differ in more than case"
             )));
         }
-        if policy.as_ref().is_some_and(|it| it.len() > POLICY_BYTES_MAX) {
-            return Err(Fault::invalid(format!("Policy has at most {POLICY_BYTES_MAX} bytes")));
+        if policy.as_ref().is_some_and(|it| !(1..=POLICY_BYTES_MAX).contains(&it.len())) {
+            return Err(Fault::invalid(format!("Policy must have 1 to {POLICY_BYTES_MAX} bytes")));
+        }
+        if external_id.as_ref().is_some_and(String::is_empty) {
+            return Err(Fault::invalid("ExternalId must not be empty"));
         }
         let policy_names = arns.iter().map(|it| name_in(it, "policy")).collect::<Result<_, _>>()?;
         Ok(Wanted {
@@ -203,7 +206,7 @@ impl Issuing<'_> {
             (form.require("WebIdentityToken")?, Some(self.directory).filter(|_| !self.is_dev));
         // A token file often ends with a line break.
         let identity = Identity::of(token.trim(), directory, self.origin.unix_seconds)?;
-        let wanted = Wanted::read(form, identity.tags(), None)?;
+        let wanted = Wanted::read(form, identity.tags()?, None)?;
         let ((role, trust), issuer) = (self.role(&wanted.role), Issuer::name_of(&identity.iss));
         let resource = format!("role/{}", role.name);
         let judge = |audience: &str| {

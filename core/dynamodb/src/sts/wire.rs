@@ -18,9 +18,10 @@ impl Form {
             percent_decode(text.replace('+', " ").as_bytes()).decode_utf8_lossy().into_owned()
         };
         let body = String::from_utf8_lossy(body);
-        let pairs = body.split('&').filter_map(|pair| pair.split_once('='));
+        let pairs = body.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         // SDKs send an empty list as its name without a value.
-        let pairs = pairs.filter(|(name, value)| !value.is_empty() || name.contains('.'));
+        let lists = ["", "PolicyArns", "ProvidedContexts", "Tags", "TransitiveTagKeys"];
+        let pairs = pairs.filter(|(name, value)| !value.is_empty() || !lists.contains(name));
         Form(pairs.map(|(name, value)| (decode(name), decode(value))).collect())
     }
 

@@ -9,7 +9,7 @@ use crate::auth::{
     Resource, ResourcePolicy, Rights,
 };
 
-pub(super) const THINGS: &str = "arn:aws:dynamodb:us-west-2:123456789012:table/things";
+pub(super) const THINGS: &str = "arn:aws:dynamodb:us-west-2:000000000000:table/things";
 
 pub(super) fn document(statements: Value) -> Document {
     let text = json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
@@ -86,6 +86,13 @@ pub(super) fn begin(
 pub(super) fn denial(directory: &Directory, operation: &str, body: &Value) -> Option<String> {
     let script = begin(directory, operation, body, Some(table(1)));
     matches!(script.step, Step::Respond(_)).then(|| {
+        let Step::Respond(response) = &script.step else { unreachable!() };
+        assert!(response.denial.is_some(), "the audit log misses {operation} {body}");
+        let (_, json) = script.response();
+        let of_statement = [&json["Responses"][0]["Error"], &json["CancellationReasons"][0]];
+        if let Some(error) = of_statement.iter().find(|it| it["Code"] == "AccessDenied") {
+            return error["Message"].to_string();
+        }
         let (_, name, message) = script.error();
         assert_eq!(name, "AccessDeniedException", "{operation} {body}: {message}");
         message
@@ -323,8 +330,9 @@ fn rights_identity_policies_and_resource_policies_combine() {
     let of_table = |effect, principal: Value| {
         on_things(merged(statement(effect), &json!({ "Principal": { "AWS": principal } })))
     };
-    let (own, plain) =
-        (json!("arn:aws:iam::1:user/app"), |tables| Entry::Key(app(tables), Grants::default()));
+    let (own, plain) = (json!("arn:aws:iam::000000000000:user/app"), |tables| {
+        Entry::Key(app(tables), Grants::default())
+    });
     for (entries, expected) in [
         (
             vec![plain(&["things"]), of_table("Deny", json!("*"))],
@@ -332,10 +340,10 @@ fn rights_identity_policies_and_resource_policies_combine() {
         ),
         (vec![plain(&[]), of_table("Allow", own.clone())], None),
         (
-            vec![plain(&[]), of_table("Allow", json!("123456789012"))],
+            vec![plain(&[]), of_table("Allow", json!("000000000000"))],
             Some("no identity-based policy"),
         ),
-        (vec![plain(&["things"]), of_table("Allow", json!("123456789012"))], None),
+        (vec![plain(&["things"]), of_table("Allow", json!("000000000000"))], None),
         (
             vec![
                 Entry::Key(app(&["things"]), attached()),
@@ -480,7 +488,9 @@ fn the_work_of_matching_is_bounded_for_a_whole_request() {
         (&costly, 100, 1000, false),
         (&costly, 1, 60_000, false),
         (
-            &allowing(json!({ "StringLike": { "dynamodb:Attributes": ["?k", "a*"] } })),
+            &allowing(
+                json!({ "ForAllValues:StringLike": { "dynamodb:Attributes": ["?k", "a*"] } }),
+            ),
             50,
             60_000,
             true,
@@ -514,4 +524,73 @@ fn a_right_that_outweighs_a_policys_condition_gets_a_warning() {
         let warnings = directory.key("app").unwrap().warnings();
         assert_eq!(warnings.len(), usize::from(warns), "{right}, {table}: {warnings:?}");
     }
+}
+
+#[test]
+fn a_denied_statement_fails_alone_in_a_batch_and_cancels_a_transaction() {
+    let both = ["b", "a"].map(
+        |pk| json!({ "Statement": format!("DELETE FROM things WHERE pk = '{pk}' AND sk = 1") }),
+    );
+    let begin = |operation, body| begin(&allowing(own_keys()), operation, &body, Some(table(1)));
+    let mut batch = begin("BatchExecuteStatement", json!({ "Statements": both }));
+    assert_eq!(batch.sent().kind, Kind::Delete);
+    batch.reply(0, reply(&forebay_core::message::WriteReply { attributes: None }));
+    let responses = &batch.response().1["Responses"];
+    assert_eq!(responses[0]["Error"]["Code"], "AccessDenied");
+    assert_eq!(responses[1], json!({ "TableName": "things" }));
+    let (_, name, message) =
+        begin("ExecuteTransaction", json!({ "TransactStatements": both })).error();
+    assert_eq!(name, "TransactionCanceledException");
+    assert!(message.ends_with("[AccessDenied, None]"), "{message}");
+}
+
+#[test]
+fn restores_and_listings_of_backups_need_dynamodbs_permissions() {
+    let statement = |effect: &str, actions: &str, path: &str| {
+        let actions = Vec::from_iter(actions.split(' ').map(|it| format!("dynamodb:{it}")));
+        json!({ "Effect": effect, "Action": actions, "Resource": THINGS.replace("things", path) })
+    };
+    let allow = |actions, path| statement("Allow", actions, path);
+    let all_but = |actions, path| json!([allow("*", "*"), statement("Deny", actions, path)]);
+    let items = allow("Scan Query GetItem PutItem UpdateItem DeleteItem BatchWriteItem", "copy");
+    let (restore, list) = ("RestoreTableFromBackup", "ListBackups");
+    for (operation, statements, is_allowed) in [
+        (restore, json!([allow(restore, "things/backup/*"), items]), true),
+        (restore, allow(restore, "*"), false),
+        (restore, items, false),
+        (restore, all_but("PutItem", "copy"), false),
+        (restore, all_but(restore, "copy"), false),
+        (list, allow(list, "things/backup/*"), true),
+        (list, all_but(list, "things/backup/*"), false),
+        (list, all_but(list, "things"), false),
+    ] {
+        let body = match operation == list {
+            true => json!({ "TableName": "things" }),
+            false => {
+                json!({ "BackupArn": format!("{THINGS}/backup/123"), "TargetTableName": "copy" })
+            }
+        };
+        let directory = directory([policy(statements.clone()), Entry::Key(app(&[]), attached())]);
+        assert_eq!(denial(&directory, operation, &body).is_none(), is_allowed, "{statements}");
+    }
+}
+
+#[test]
+fn a_stored_policy_with_an_invalid_arn_keeps_its_other_resources() {
+    let resources = [THINGS, "arn:aws:dynamodb:us-east-1:table/acme-*"];
+    let allow = policy(json!({ "Effect": "Allow", "Action": "*", "Resource": resources }));
+    let directory = directory([allow, Entry::Key(app(&[]), attached())]);
+    let allows =
+        |name| denial(&directory, "DescribeTable", &json!({ "TableName": name })).is_none();
+    assert_eq!(["things", "payroll"].map(allows), [true, false]);
+}
+
+#[test]
+fn a_bucket_owner_that_cannot_be_checked_is_rejected() {
+    let export = |owner: &str| {
+        let body = json!({ "TableArn": THINGS, "S3Bucket": "bucket", "S3BucketOwner": owner });
+        Script::new("ExportTableToPointInTime", &body)
+    };
+    assert_eq!(export("000000000000").sent().kind, Kind::Admin);
+    assert!(export("123456789012").error().2.contains("Omit S3BucketOwner"));
 }

@@ -24,7 +24,7 @@ fn issuer(seeds: &[u8]) -> Entry {
 fn role(id: &str) -> Entry {
     let trust = document(json!({
         "Effect": "Allow", "Action": "sts:AssumeRoleWithWebIdentity",
-        "Principal": { "Federated": "arn:aws:iam::1:oidc-provider/id.example/realm" },
+        "Principal": { "Federated": "arn:aws:iam::000000000000:oidc-provider/id.example/realm" },
         "Condition": { "StringEquals": { "id.example/realm:aud": "shop", "id.example/realm:sub": ["a", "b"] } },
     }));
     Entry::Role(
@@ -58,7 +58,10 @@ fn unsigned(header: Value, claims: &Value) -> String {
 
 /// A token that the key of `seed` has signed, in the name of the key `id`.
 fn token(id: u8, seed: u8, claims: Value) -> String {
-    let message = unsigned(json!({ "alg": "EdDSA", "kid": id.to_string() }), &claims);
+    signed(seed, unsigned(json!({ "alg": "EdDSA", "kid": id.to_string() }), &claims))
+}
+
+fn signed(seed: u8, message: String) -> String {
     format!("{message}.{}", BASE64.encode(pair(seed).sign(message.as_bytes())))
 }
 
@@ -150,6 +153,14 @@ fn forged_expired_unsigned_and_misdirected_tokens_get_no_session() {
         (token(1, 1, json!({ "exp": NOW })), "ExpiredTokenException"),
         (token(1, 1, json!({ "exp": null })), invalid),
         (token(1, 1, json!({ "nbf": NOW + 120 })), invalid),
+        (token(1, 1, json!({ "iat": NOW + 3600 })), invalid),
+        (
+            signed(1, unsigned(json!({ "alg": "EdDSA", "crit": ["x"], "x": 1 }), &json!({}))),
+            invalid,
+        ),
+        (token(1, 1, json!({ "azp": "other" })), "AccessDenied"),
+        (token(1, 1, json!({ "https://aws.amazon.com/tags/principal_tags/t": 1 })), invalid),
+        (token(1, 1, json!({ "https://aws.amazon.com/tags": { "principal_tag": {} } })), invalid),
         (token(1, 1, json!({ "iss": "https://id.example/other" })), invalid),
         (token(1, 1, json!({ "iss": "https://id.example/REALM" })), invalid),
         (token(1, 1, json!({ "aud": "other" })), "AccessDenied"),
@@ -166,8 +177,40 @@ fn forged_expired_unsigned_and_misdirected_tokens_get_no_session() {
         assert_eq!(assume(&mut router(), &token, "").unwrap_err(), expected, "{token}");
     }
     assert!(assume(&mut router(), &token(1, 1, json!({ "aud": ["other", "shop"] })), "").is_ok());
-    for more in ["&DurationSeconds=3601", "&DurationSeconds=899", "&ProviderId=x"] {
+    let authorized = token(1, 1, json!({ "aud": "other", "azp": "shop", "iat": NOW + 30 }));
+    assert!(assume(&mut router(), &authorized, "&PolicyArns=").is_ok());
+    for more in
+        ["&DurationSeconds=3601", "&DurationSeconds=899", "&ProviderId=x", "&Policy=", "&Policy"]
+    {
         assert_eq!(assume(&mut router(), &valid, more).unwrap_err(), "ValidationError");
+    }
+}
+
+#[test]
+fn a_flat_claim_replaces_the_roles_tag() {
+    let Entry::Role(mut tagging, grants) = role("ONE") else { unreachable!() };
+    tagging.trust.text = tagging.trust.text.replace("sts:AssumeRoleWithWebIdentity", "sts:*");
+    let own = json!({ "StringEquals": { "dynamodb:LeadingKeys": "${aws:PrincipalTag/tenant}" } });
+    let allow = json!({ "Effect": "Allow", "Action": "*", "Resource": "*", "Condition": own });
+    let mut router = router();
+    router.apply(&[Entry::Role(tagging, grants), policy(allow)].map(|it| change(0, it)));
+    for tenant in ["a", "b"] {
+        let claims = json!({ "https://aws.amazon.com/tags/principal_tags/tenant": tenant });
+        let session = assume(&mut router, &token(1, 1, claims), "").unwrap();
+        assert_eq!(put(&mut router, &session, NOW).is_ok(), tenant == "a");
+    }
+}
+
+#[test]
+fn a_key_set_that_could_verify_no_token_is_rejected() {
+    let [short, long] = [66, 256].map(|bytes| BASE64.encode(vec![0x81; bytes]));
+    for (key, is_usable) in [
+        (json!({ "kty": "EC", "crv": "P-521", "x": short, "y": short }), false),
+        (json!({ "kty": "RSA", "n": short, "e": "AQAB" }), false),
+        (json!({ "kty": "RSA", "n": long, "e": "AQAB" }), true),
+    ] {
+        let parsed = crate::auth::IssuerKeys::parse(&json!({ "keys": [key] }).to_string());
+        assert_eq!(parsed.is_ok(), is_usable, "{key}");
     }
 }
 

@@ -281,6 +281,8 @@ impl Router {
 
     fn completeness(&mut self, at: u32, is_complete: bool) {
         let has_been_ready = &self.context.metrics.has_been_ready;
+        let awaits_policies =
+            self.http.access.as_ref().is_some_and(|it| it.is_dev && !it.has_keys());
         if is_complete && !self.complete.contains(&true) && has_been_ready.get() > 0 {
             // A MemDS server is *complete* (knows all tables and partitions) again, after a period in which no server
             // was complete. The cluster may have been restored from backups during that period, so drop the cached
@@ -292,7 +294,8 @@ impl Router {
         }
         self.complete[at as usize] = is_complete;
         self.observe();
-        if is_complete {
+        // A test suite calls `dev` as soon as it is ready, and may not retry.
+        if is_complete && !awaits_policies {
             has_been_ready.set(1);
         }
     }

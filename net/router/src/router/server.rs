@@ -11,6 +11,7 @@ use forebay_wire::guard::SharedGuard;
 use super::api::{ApiPort, ApiShare};
 use super::drain::Drain;
 use super::http::HELD_BYTES_MAX;
+use super::http::access::Access;
 use super::http::throttled_calls::ThrottledCalls;
 use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
@@ -222,6 +223,10 @@ impl RouterConfig {
                 if let Some(config) = &dynamodb {
                     machine.serve_dynamodb(config);
                     machine.paths.probes = number == 0 && !config.is_dev;
+                    if config.is_dev {
+                        machine.http.access =
+                            Some(Access::new(super::api::unix_seconds).in_dev(true));
+                    }
                 }
                 WithTls { machine, role_tls }
             }),

@@ -20,7 +20,7 @@ impl Facts for Uniform<'_> {
 pub fn run(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     for kind in [Kind::Identity, Kind::Resource, Kind::Trust] {
-        let mut policy = match Policy::parse(text, kind) {
+        let mut policy = match Policy::stored(text, kind) {
             Ok(policy) => policy,
             Err(invalid) => {
                 assert!(
@@ -70,9 +70,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "2030-01-01T00:00:00.5+01:00"}}},{"Effect":"Deny","NotAction":"s3:*","NotResource":"arn:*","Condition":{"Null":
         {"aws:userid":true}}}]}"#,
         r#"{"Statement":[{"Effect":"Allow","Principal":"*","Action":"*","Resource":"*"},{"Effect":"Deny","NotPrincipal":
-        {"AWS":"123456789012"},"Action":"*","Resource":"*","Condition":{"ForAnyValue:NumericGreaterThan":
+        {"AWS":"000000000000"},"Action":"*","Resource":"*","Condition":{"ForAnyValue:NumericGreaterThan":
         {"dynamodb:LeadingKeys":9},"NotIpAddress":{"dynamodb:Attributes":"10.0.0.0/8"}}}]}"#,
-        r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"arn:aws:iam::1:user/a","Federated":"a.b/c"},"Action":"sts:*",
+        r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"arn:aws:iam::000000000000:user/a","Federated":"a.b/c"},"Action":"sts:*",
         "Condition":{"StringEqualsIgnoreCase":{"a.b/c:aud":"A","a.b/c:sub":"a"}}}}"#,
     ];
     seeds.map(Vec::from).into()

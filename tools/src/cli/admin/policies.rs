@@ -6,7 +6,7 @@ use std::sync::Arc;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::{
     AccessAnswer, AccessCommand, AccessList, Caller, Directory, Entry, Follower, Grants, KeyInfo,
-    PolicyKind, Resource, check_name, check_tag,
+    Policy, PolicyKind, Resource, check_name, check_tag,
 };
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::availability::unix_seconds;
@@ -180,6 +180,22 @@ pub(super) fn warn_of_key(cluster: &Cluster, key: &KeyInfo) {
     }
 }
 
+/// Names the stored policies that have an invalid value, which counts against requests.
+fn warn_of_flaws(list: &AccessList) {
+    for entry in list.entries("") {
+        let (document, kind) = match entry {
+            Entry::Policy(it) => (&it.document, PolicyKind::Identity),
+            Entry::Resource(it) => (&it.document, PolicyKind::Resource),
+            Entry::Role(role, _) => (&role.trust, PolicyKind::Trust),
+            _ => continue,
+        };
+        if let Err(invalid) = Policy::parse(&document.text, kind) {
+            let name = entry.name();
+            console::note(&format!("warning: {name} may deny more than it should: {invalid}"));
+        }
+    }
+}
+
 /// The entry with this name. `command` lists the entries of its kind.
 pub(super) fn find<'l>(
     list: &'l AccessList,
@@ -197,7 +213,11 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
             change(&connect(connection)?, [AccessCommand::PutPolicy { name: name.clone(), text }])?;
             console::print(&format!("stored the policy {name}\n"));
         }
-        Command::List { json } => print_list(&read_list(&connect(connection)?)?, *json),
+        Command::List { json } => {
+            let list = read_list(&connect(connection)?)?;
+            print_list(&list, *json);
+            warn_of_flaws(&list);
+        }
         Command::Show(which) => {
             match find(&read_list(&connect(connection)?)?, &which.entry_name(), "policies")? {
                 Entry::Policy(policy) => {

@@ -81,14 +81,18 @@ struct Transaction {
 
 impl Operation for Transaction {
     fn ask(&self, asker: &Asker<'_>) -> Asked {
-        self.targets.iter().enumerate().try_for_each(|(position, (place, _))| {
+        let mut results = self.targets.iter().enumerate().map(|(position, (place, _))| {
             let table = asker.table(*place);
             if let Some(statement) = self.statements.get(position) {
                 return statement.ask(asker, table, self.report);
             }
             let need = self.members[position].need(&self.table_names[*place], table);
             asker.ask(&need.naming(&self.attributes[position].1).reporting(self.report))
-        })
+        });
+        match self.statements.is_empty() {
+            true => results.try_for_each(|it| it),
+            false => Asker::each_statement(results),
+        }
     }
 
     fn table_names(&self) -> &[String] {

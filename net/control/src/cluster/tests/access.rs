@@ -68,7 +68,7 @@ fn policies_stay_while_they_are_attached_and_principals_bind_to_ids() {
     assert!(world.access(create()).unwrap_err().contains("no policy has the name p"));
     assert!(
         world
-            .access(put_role("ONE", "arn:aws:iam::1:user/a"))
+            .access(put_role("ONE", "arn:aws:iam::000000000000:user/a"))
             .unwrap_err()
             .contains("user/a does not exist")
     );
@@ -82,7 +82,7 @@ fn policies_stay_while_they_are_attached_and_principals_bind_to_ids() {
             .contains("the key a has")
     );
     for id in ["ONE", "TWO"] {
-        world.access(put_role(id, "arn:aws:iam::1:user/a")).unwrap();
+        world.access(put_role(id, "arn:aws:iam::000000000000:user/a")).unwrap();
     }
     let Some(Entry::Role(role, _)) = world.state.credentials.access().get("role/r") else {
         panic!()

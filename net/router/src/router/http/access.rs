@@ -24,6 +24,8 @@ pub(in crate::router) struct Access {
     /// system's time may be changed while the router runs.
     pub(super) unix_seconds: fn() -> u64,
     pub(super) poll_at: Nanos,
+    /// `forebay dev` accepts any credentials, and uses only the tables' policies.
+    pub(in crate::router) is_dev: bool,
     /// The time of the first poll.
     started_at: Option<Nanos>,
 }
@@ -31,10 +33,14 @@ pub(in crate::router) struct Access {
 impl Access {
     pub(in crate::router) fn new(unix_seconds: fn() -> u64) -> Access {
         let (cache, verifier) = (AccessCache::default(), Verifier::default());
-        Access { cache, verifier, unix_seconds, poll_at: Nanos(0), started_at: None }
+        Access { cache, verifier, unix_seconds, poll_at: Nanos(0), is_dev: false, started_at: None }
     }
 
-    pub(super) fn has_keys(&self) -> bool {
+    pub(in crate::router) fn in_dev(self, is_dev: bool) -> Access {
+        Access { is_dev, ..self }
+    }
+
+    pub(in crate::router) fn has_keys(&self) -> bool {
         self.cache.has_list()
     }
 
@@ -42,6 +48,9 @@ impl Access {
     /// to send instead. That is either an error, or the finished response to a request for STS (the AWS Security Token
     /// Service), which needs no `Call`.
     pub(super) fn call(&mut self, request: Request, options: Options) -> Result<Call, Response> {
+        if self.is_dev {
+            return Call::unverified(request, options, &self.verifier);
+        }
         let key = self.verifier.verify(&request, (self.unix_seconds)())?;
         Call::signed(request, options, key)
     }
@@ -111,6 +120,6 @@ impl Router {
             }
         }
         self.http.options.accepts_encryption =
-            self.http.access.as_ref().is_some_and(|it| it.cache.drives_encrypted());
+            self.http.access.as_ref().is_some_and(|it| it.is_dev || it.cache.drives_encrypted());
     }
 }

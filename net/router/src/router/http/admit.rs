@@ -60,8 +60,12 @@ impl Http {
     /// body, so a mismatch means nothing yet.
     fn refuse_head(&mut self, conn: ConnId) -> Option<Response> {
         let head = self.get(conn)?.take_large_head()?;
-        let response =
-            self.access.as_mut().filter(|it| it.has_keys())?.call(head, self.options).err()?;
+        let response = self
+            .access
+            .as_mut()
+            .filter(|it| it.has_keys() && !it.is_dev)?
+            .call(head, self.options)
+            .err()?;
         let reason = response.denial.as_ref()?.reason.as_str();
         let is_keyless = matches!(
             reason,
@@ -149,7 +153,13 @@ impl Router {
         let is_throttled =
             self.throttles.refuses_most(table) && request.table_name()? == *table_name;
         let response = is_throttled.then(|| response.clone())?;
-        let key_id = self.http.access.as_ref().and_then(|_| request.key_id()).unwrap_or_default();
+        let key_id = self
+            .http
+            .access
+            .as_ref()
+            .filter(|it| !it.is_dev)
+            .and_then(|_| request.key_id())
+            .unwrap_or_default();
         // The key is not verified yet, so its setting may turn any id on.
         if let Some(invocation) = request.invocation(&key_id, RetryIds::On) {
             // **Rule (lookup first).** An earlier attempt may have taken effect.

@@ -76,7 +76,7 @@ fn call_time(now: Nanos) -> Nanos {
 pub(super) struct Http {
     pub(super) options: Options,
     pub(super) is_https: bool,
-    /// The access keys. None in `forebay dev`, which accepts any credentials.
+    /// The access keys and policies. With None, any request is served.
     pub(super) access: Option<Access>,
     /// The faults to inject. Only `forebay dev` injects faults, and it serves the API on a single thread.
     pub(super) faults: Option<Faults>,
@@ -218,7 +218,7 @@ impl Http {
     /// Prepares for a switch to another cluster. Drops the cached access keys, and marks the running calls, so that
     /// none of their further requests reaches the new cluster.
     pub(super) fn forget_cluster(&mut self) {
-        self.access = self.access.as_ref().map(|it| Access::new(it.unix_seconds));
+        self.access = self.access.as_ref().map(|it| Access::new(it.unix_seconds).in_dev(it.is_dev));
         let calling = self.connections.iter().flatten().filter(|it| it.is_calling());
         let detached = self.orphans.iter().map(|it| it.0).chain(self.offloaded.keys().copied());
         self.stale_calls = calling.map(|it| it.id).chain(detached).collect();
@@ -377,8 +377,15 @@ impl Router {
             .is_some();
         let call = match request.method {
             Method::Options => Err(Response::preflight(is_allowed_origin)),
+            // `dev` checks no signature, and a browser sends a request to its page's own host without a preflight.
+            _ if self.http.faults.is_some()
+                && !is_allowed_origin
+                && request.has_header("Origin") =>
+            {
+                Err(Response::preflight(false))
+            }
             _ if let Some(faults) = &mut self.http.faults
-                && let Some(response) = faults.serve(&request, is_allowed_origin) =>
+                && let Some(response) = faults.serve(&request) =>
             {
                 Err(response)
             }

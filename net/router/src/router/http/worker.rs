@@ -121,7 +121,8 @@ impl Http {
     /// signature is checked first, because even a small body can take seconds to decompress.
     pub(super) fn parse_on_worker(&mut self, conn: ConnId, mut request: Request, framing: Framing) {
         let (bytes, options) = (super::body_bytes(&request), self.options);
-        let verified_at = self.access.as_ref().map(|access| (access.unix_seconds)());
+        let verified_at =
+            self.access.as_ref().filter(|it| !it.is_dev).map(|it| (it.unix_seconds)());
         self.await_worker(conn, bytes);
         let job = move |state: &mut State| {
             let key = verified_at.map(|unix_seconds| state.verifier.verify(&request, unix_seconds));
@@ -130,7 +131,7 @@ impl Http {
             let bytes = super::body_bytes(&request);
             let call = match key {
                 Some(key) => Call::signed(request, options, key),
-                None => Call::new(request, options),
+                None => Call::unverified(request, options, &state.verifier),
             };
             Ok((call, bytes))
         };
