@@ -19,9 +19,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::support::nodes::{Layout, Nodes, PATIENCE, leads, wait_for};
-use crate::support::process::{
-    Node, code, command, forebay, piped, smallest_config, stderr, stdout,
-};
+use crate::support::process::{Node, code, command, forebay, piped, stderr, stdout};
 use crate::support::writers::create;
 use crate::support::{http, scratch, skip, text};
 
@@ -301,9 +299,8 @@ async fn the_page_shows_keys_and_reports_as_text_in_a_browser_and_old_reports_ex
     if Command::new("chromium").arg("--version").output().is_err() {
         return skip("no chromium; Debian: chromium");
     }
-    let file = dir.path().join("forebay.toml");
-    smallest_config(&file, &dir.path().join("data"), 1);
-    let node = Node::configured(&file);
+    // Only `dev` shows keys on this page.
+    let node = Node::dev(&dir.path().join("data"), &[]);
     let client = Client::connect(node.native(), ClientConfig::default()).await.unwrap();
     let (table, native) = (create(&client, "orders", 1).await, node.native().to_string());
     // Shards look for hot keys only in tables with a limit.

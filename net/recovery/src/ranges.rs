@@ -13,10 +13,15 @@ use crate::quorums::{Group, Groups, Quorum};
 /// By table, in key order.
 pub(crate) type LostRanges = BTreeMap<TableId, Vec<KeyRange>>;
 
+/// The range's share of its table.
+pub(crate) fn percent(range: &KeyRange) -> f64 {
+    let (first, last) = range.hashes();
+    (last - first) as f64 / u64::MAX as f64 * 100.0
+}
+
 /// The range's boundaries, as `forebay admin routes` shows them, and its share of the table.
 pub(crate) fn describe(range: &KeyRange) -> String {
-    let (first, last) = range.hashes();
-    let percent = (last - first) as f64 / u64::MAX as f64 * 100.0;
+    let percent = percent(range);
     let first = Some(format!("{:?}", range.first())).filter(|it| !it.is_empty());
     let end = range.end().map_or("end".to_owned(), |it| format!("{it:?}"));
     format!("keys {}..{end} ({percent:.1} %)", first.as_deref().unwrap_or("start"))

@@ -33,7 +33,10 @@ pub struct Unserved {
 impl fmt::Display for Unserved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.table {
-            Some(table) => write!(f, "table {table}, {}", ranges::describe(&self.range))?,
+            // The operator port shows this, so it has no boundaries.
+            Some(table) => {
+                write!(f, "table {table}, {:.1} % of its keys", ranges::percent(&self.range))?
+            }
             None => write!(f, "the system group")?,
         }
         write!(f, ": {} left", counted(self.replicas, "replica"))

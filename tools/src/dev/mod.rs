@@ -503,7 +503,7 @@ impl Args {
         config.hash_seed = (self.like_dynamodb_local || self.shared_db).then_some(LOCAL_HASH_SEED);
         config.shards = self.shards;
         config.native = native;
-        config.http = http;
+        (config.http, config.http_shows_keys) = (http, true);
         match self.memory {
             Some(ByteSize(bytes)) => config.memory_bytes = bytes,
             // Registered buffers would exceed an ordinary user's memlock limit, and cause a warning.

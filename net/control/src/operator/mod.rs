@@ -22,7 +22,8 @@
 //! *Invariant*: a failure of this HTTP server affects no client's request. The server shares with the shards only
 //! atomics, and lists that a shard publishes with `try_lock`. The server's connections, header bytes, connection
 //! lifetime and concurrent requests are all bounded. A panic in a handler results in a 500 and is counted. The port has
-//! no authentication or TLS, so it binds to loopback by default.
+//! no authentication or TLS, so it shows no item's key and no partition's boundary, except in `forebay dev` on loopback.
+//! It refuses requests from web pages.
 
 pub mod conditions;
 mod exposition;

@@ -113,7 +113,7 @@ pub(super) trait Pages: Send + Sync + 'static {
     }
     fn status(&self) -> Response<Full<Bytes>>;
     /// The response of `/heat`, which shows the load by table and partition. None for a server that has no tables.
-    fn heat(&self) -> Option<Response<Full<Bytes>>> {
+    fn heat(&self, _shows_keys: bool) -> Option<Response<Full<Bytes>>> {
         None
     }
     fn metrics(&self, control: &Arc<ControlCounters>) -> Result<String, std::fmt::Error>;
@@ -185,7 +185,7 @@ impl Pages for OfNode {
         json(StatusCode::OK, &StatusWithRoles { node: self.0.status(), roles })
     }
 
-    fn heat(&self) -> Option<Response<Full<Bytes>>> {
+    fn heat(&self, shows_keys: bool) -> Option<Response<Full<Bytes>>> {
         let mut tables: BTreeMap<String, TableHeat> = BTreeMap::new();
         for heat in self.0.metrics().iter().flat_map(|metrics| metrics.heat()) {
             // Merge the shards' reports for each table. One shard may already know the table's capacity limit, while
@@ -202,7 +202,8 @@ impl Pages for OfNode {
                 }
             }
         }
-        let tables: Vec<TableHeat> = tables.into_values().collect();
+        let mut tables: Vec<TableHeat> = tables.into_values().collect();
+        tables.iter_mut().filter(|_| !shows_keys).for_each(TableHeat::hide_keys);
         Some(json(StatusCode::OK, &tables))
     }
 

@@ -13,7 +13,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,9 +22,10 @@ use forebay_ring::accept::Seat;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue, ORIGIN,
     X_CONTENT_TYPE_OPTIONS,
 };
+use hyper::http::uri::Authority;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -62,6 +63,8 @@ pub struct ControlConfig {
     pub connection_lifetime: Duration,
     /// The most requests that call the server's data source (a `ControlSource` or a `RoleSource`) concurrently.
     pub work_max: usize,
+    /// Whether `/heat` and `/overview` show items' keys. Only `forebay dev` on loopback sets this.
+    pub shows_keys: bool,
 }
 
 impl ControlConfig {
@@ -78,6 +81,7 @@ impl ControlConfig {
             answer_timeout: Duration::from_secs(5),
             connection_lifetime: Duration::from_secs(60),
             work_max: 4,
+            shows_keys: false,
         }
     }
 }
@@ -235,6 +239,12 @@ impl ControlServer {
         self.local_addr
     }
 
+    /// See [`ControlConfig::shows_keys`].
+    #[must_use]
+    pub fn shows_keys(&self) -> bool {
+        self.service.config.shows_keys
+    }
+
     /// The server's own counters.
     #[must_use]
     pub fn counters(&self) -> &ControlCounters {
@@ -326,6 +336,10 @@ const NO_PAGE: &str = "no such page; see /\n";
 impl Service {
     async fn respond(self: &Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
         self.counters.requests.fetch_add(1, Relaxed);
+        // The port's own pages run no script, so only another site's page sends this header.
+        if request.headers().contains_key(ORIGIN) {
+            return text(StatusCode::FORBIDDEN, "this port serves no requests from web pages\n");
+        }
         if request.method() != Method::GET && request.method() != Method::HEAD {
             let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
             refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -340,6 +354,10 @@ impl Service {
             "/ready" => self.ask(Service::ready).await,
             "/metrics" => self.ask(Service::metrics).await,
             "/status" => self.ask(Service::status).await,
+            // A site whose name resolves to 127.0.0.1 can read these pages without sending an Origin.
+            "/heat" | "/overview" if self.config.shows_keys && !names_loopback(&request) => {
+                text(StatusCode::FORBIDDEN, "this page shows items' keys; open it at localhost\n")
+            }
             "/heat" => self.ask(Service::heat).await,
             "/overview" => self.ask(Service::overview).await,
             "/quorums" => self.ask(Service::quorums).await,
@@ -390,7 +408,9 @@ impl Service {
     }
 
     fn heat(&self) -> Response<Full<Bytes>> {
-        self.pages.heat().unwrap_or_else(|| text(StatusCode::NOT_FOUND, NO_PAGE))
+        self.pages
+            .heat(self.config.shows_keys)
+            .unwrap_or_else(|| text(StatusCode::NOT_FOUND, NO_PAGE))
     }
 
     fn quorums(&self) -> Response<Full<Bytes>> {
@@ -413,7 +433,7 @@ impl Service {
             "text/html; charset=utf-8",
             overview(ClusterPage::Overview).into(),
         );
-        // The page shows item keys, which users choose and which could contain markup. So forbid the browser to run
+        // The page shows names and keys that users choose, and that could contain markup. So forbid the browser to run
         // scripts or to load anything.
         let policy = HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
         response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
@@ -424,6 +444,14 @@ impl Service {
         let encoded = self.pages.metrics(&self.counters).expect("writing to a String cannot fail");
         typed(StatusCode::OK, exposition::CONTENT_TYPE, encoded.into())
     }
+}
+
+fn names_loopback(request: &Request<Incoming>) -> bool {
+    let host = request.headers().get(HOST).and_then(|it| Authority::try_from(it.as_bytes()).ok());
+    host.is_some_and(|it| {
+        let address = it.host().trim_matches(['[', ']']).parse::<IpAddr>();
+        it.host() == "localhost" || address.is_ok_and(|it| it.is_loopback())
+    })
 }
 
 pub(super) fn json(code: StatusCode, value: &impl serde::Serialize) -> Response<Full<Bytes>> {

@@ -11,7 +11,7 @@ use forebay_core::ids::ShardId;
 use super::outages::Outage;
 use super::status::{Health, NodeStatus};
 use super::{ControlConfig, ControlError, ControlServer, ControlSource, NodeSource};
-use crate::admin::{PartitionHeat, TableHeat};
+use crate::admin::{PartitionHeat, SplitNote, TableHeat};
 use crate::metrics::{MetricNames, ShardMetrics, ShardPhase};
 
 const NAMES: MetricNames =
@@ -119,6 +119,33 @@ fn the_heat_of_all_shards_is_told_by_table() {
     let told: Vec<TableHeat> = serde_json::from_str(body).unwrap();
     let told: Vec<_> = told.iter().map(|heat| (&*heat.table, heat.partitions.len())).collect();
     assert_eq!(told, [("a", 1), ("b", 2)]);
+}
+
+#[test]
+fn only_a_port_of_dev_shows_keys_and_only_under_a_name_of_loopback() {
+    let key = || "marker".to_owned();
+    let partition = PartitionHeat {
+        first: key(),
+        end: Some(key()),
+        top_keys: vec![(key(), 90)],
+        contended_key: Some(key()),
+        ..PartitionHeat::default()
+    };
+    let splits = vec![SplitNote { words: key(), ..SplitNote::default() }];
+    let heat = TableHeat { partitions: vec![partition], splits, ..TableHeat::default() };
+    for (shows_keys, headers, expected) in [
+        (false, "host: localhost", ("200", 0)),
+        (true, "host: localhost:4690", ("200", 5)),
+        (true, "host: [::1]:4690", ("200", 5)),
+        (true, "host: site.example:4690", ("403", 0)),
+        (true, "host: localhost\r\norigin: http://site.example", ("403", 0)),
+    ] {
+        let (server, fake) = start(|it| it.shows_keys = shows_keys);
+        fake.node.shards[0].1.publish_heat(vec![heat.clone()]);
+        let request = format!("GET /heat HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n");
+        let answer = raw(server.local_addr(), request.as_bytes());
+        assert_eq!((code(&answer), answer.matches("marker").count()), expected, "{headers}");
+    }
 }
 
 #[test]

@@ -179,10 +179,12 @@ pub struct NodeConfig {
     pub advertise_port: Option<u16>,
     /// Where the operator's HTTP listens. None: nowhere.
     pub http: Option<SocketAddr>,
+    /// For `dev`: that port shows items' keys, if it is on loopback.
+    pub http_shows_keys: bool,
     /// For overlays and page caches of all shards. The process uses
     /// [`CONSTANT_BYTES_PER_SHARD`] more for each shard.
     pub memory_bytes: u64,
-    /// For the temporary files of background jobs. None: `$TMPDIR`, or else `/var/tmp`.
+    /// For the temporary files of background jobs. None: the data directories.
     pub scratch_dir: Option<PathBuf>,
     /// The most that those files hold together.
     pub scratch_bytes: u64,
@@ -301,6 +303,7 @@ impl NodeConfig {
             starts_light: false,
             has_start_allowance: false,
             hash_seed: None,
+            http_shows_keys: false,
             scratch_dir: None,
             scratch_bytes: 64 << 30,
             archives_on_demand: false,

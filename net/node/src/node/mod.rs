@@ -341,7 +341,8 @@ impl Node {
             }
         }
         if let Some(listen) = config.http {
-            let server = ControlConfig { core, ..ControlConfig::at(listen) };
+            let shows_keys = config.http_shows_keys && listen.ip().is_loopback();
+            let server = ControlConfig { core, shows_keys, ..ControlConfig::at(listen) };
             match ControlServer::start(server, node.source(config)) {
                 Ok(control) => node.control = Some(control),
                 Err(error) => {

@@ -241,7 +241,7 @@ fn a_tables_limit_refuses_by_name_and_says_when_to_come_back() {
         "TableWriteProvisionedThroughputExceeded",
         "table users",
         "10 write units",
-        "; the request was for the partition from ",
+        "; the request was for the partition of group ",
     ] {
         assert!(words.contains(part), "no {part:?} in {words:?}");
     }
@@ -389,10 +389,11 @@ fn a_key_that_stands_out_is_named() {
     }
     let last = &refusals.last().expect("it is more than a partition gives").message;
     for words in
-        ["TableWriteKeyRangeThroughputExceeded", "from the first key to the last", "\"ann\""]
+        ["TableWriteKeyRangeThroughputExceeded", "the partition of group", "are for one key"]
     {
         assert!(last.contains(words), "no {words} in {last}");
     }
+    assert!(!last.contains("ann"), "another client's key is in {last}");
 }
 
 #[test]

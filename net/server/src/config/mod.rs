@@ -437,7 +437,7 @@ mod tests {
             shards: Some(NodeConfig::NEW_DIRECTORY.shards),
             overlay_bytes: Some(expected.memory_bytes / 4),
             advertise_port: Some(14700),
-            scratch_dir: Some("/var/tmp".into()),
+            scratch_dir: Some("/mnt/scratch".into()),
             snapshot_bytes_per_second: Some(64 << 20),
             log_segment_bytes: Some(NodeConfig::NEW_DIRECTORY.log_segment_bytes),
             log_segments: Some(NodeConfig::NEW_DIRECTORY.log_segments),

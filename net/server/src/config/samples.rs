@@ -44,8 +44,8 @@ memory = "auto"
 # share, at most 4GiB.
 # overlay_bytes = "128MiB"
 
-# Where background jobs sort, and how much they may store there. Default: $TMPDIR or /var/tmp, and 64GiB.
-# scratch = "/var/tmp"
+# Where background jobs sort, and how much they may store there. Default: the data drives, and 64GiB.
+# scratch = "/mnt/scratch"
 # scratch_bytes = "64GiB"
 
 # Each shard's write-ahead log (WAL). Fixed when the directory is created. Default: twice overlay_bytes, but at

@@ -191,7 +191,8 @@ fn open_all(configs: Vec<NodeConfig>) -> Result<Vec<(NodeConfig, DataDirectory)>
         threads.into_iter().map(join).collect::<Result<Vec<_>, Failure>>()
     })?;
     drop(bar);
-    host::limit(preflight::job_resources(&opened[0].0));
+    let data_dirs = opened.iter().flat_map(|(config, _)| config.data_dirs()).collect();
+    host::limit(host::Resources { data_dirs, ..preflight::job_resources(&opened[0].0) });
     for (verb, is_new) in [("created", true), ("opening", false)] {
         let directories = opened.iter().map(|(_, directory)| directory);
         let directories: Vec<_> = directories.filter(|it| it.was_created() == is_new).collect();

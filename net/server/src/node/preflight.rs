@@ -30,6 +30,7 @@ pub fn job_resources(config: &NodeConfig) -> Resources {
     Resources {
         sort_bytes: JobPlan::new(config.memory_bytes, shards).sort_bytes as usize,
         scratch_dir: config.scratch_dir.clone(),
+        data_dirs: config.data_dirs(),
         scratch_bytes: config.scratch_bytes,
     }
 }

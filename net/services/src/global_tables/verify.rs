@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use forebay_core::changes::check::Order;
 use forebay_core::digest::Digest;
 use forebay_core::global::{Members, Versioned};
-use forebay_core::key::KEY_HEADER_BYTES;
+use forebay_core::key::{KEY_HEADER_BYTES, hash_hint};
 use forebay_core::message::GlobalRequest;
 use forebay_core::planted::{self, Bug};
 
@@ -152,8 +152,11 @@ impl Comparer for Remotes {
         for key in differing {
             findings.differences += 1;
             if findings.differences <= LOGGED_MAX {
-                let key = key.get(KEY_HEADER_BYTES..).unwrap_or(key).escape_ascii();
-                let words = format!("key {key} in the hash range {first:016x} to {last:016x}");
+                // The log and the table's description reach those who may not read the key.
+                let hash = hash_hint(key);
+                let words = format!(
+                    "a key with the hash {hash:016x}, in the range {first:016x} to {last:016x}"
+                );
                 tracing::error!(
                     "{table} differs from its replica in {region}: {words}; run `forebay replicas repair {table}`"
                 );

@@ -40,14 +40,21 @@ pub(crate) mod range {
         KeyRange::new(separator(first)?, end.map(separator).transpose()?).ok_or_else(invalid)
     }
 
-    /// The range in messages.
+    /// The range in messages, which reach logs. It has only the boundaries' hashes, because an item's key may follow.
     pub(crate) fn text(range: &KeyRange) -> String {
-        match (range.first().as_bytes(), range.end()) {
-            ([], None) => "all keys".to_owned(),
-            ([], Some(end)) => format!("the keys below {end:?}"),
-            (first, None) => format!("the keys from {}", to_hex(first)),
-            (first, Some(end)) => format!("the keys from {} to {end:?}", to_hex(first)),
+        let hash = |at: &Separator| format!("{:?}", Separator::before_hash(at.hash()));
+        match (hash(range.first()).as_str(), range.end().map(hash)) {
+            ("", None) => "all keys".to_owned(),
+            ("", Some(end)) => format!("the keys below {end}"),
+            (first, None) => format!("the keys from {first}"),
+            (first, Some(end)) => format!("the keys from {first} to {end}"),
         }
+    }
+
+    #[test]
+    fn a_message_has_no_key_of_a_boundary() {
+        let first = Separator::from_bytes(b"\x80\0\0\0\0\0\0\x01key").unwrap();
+        assert_eq!(text(&KeyRange::new(first, None).unwrap()), "the keys from 8000000000000001");
     }
 }
 

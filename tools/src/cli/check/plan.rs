@@ -75,19 +75,17 @@ fn total_memory(planned_bytes: u64, router: Option<&RouterConfig>, machine_bytes
 }
 
 fn scratch(config: &NodeConfig) -> Found {
-    let resources = job_resources(config);
-    let place = format!(
-        "jobs sort in up to {} in {}",
-        ByteSize(config.scratch_bytes),
-        resources.directory().display()
-    );
-    match resources.check() {
+    let limit = format!("jobs sort in up to {}", ByteSize(config.scratch_bytes));
+    let Some(directory) = &config.scratch_dir else {
+        return good(format!("{limit} on the data drives"));
+    };
+    let place = format!("{limit} in {}", directory.display());
+    match job_resources(config).check() {
         Ok(Some(free)) => good(format!("{place}, which has {} to spare", ByteSize(free))),
         Ok(None) => {
             improve(format!("{place}, which is in memory: set `scratch` to a directory on a drive"))
         }
-        Err(problem) if config.scratch_dir.is_some() => bad(problem),
-        Err(problem) => improve(problem),
+        Err(problem) => bad(problem),
     }
 }
 

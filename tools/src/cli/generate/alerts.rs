@@ -434,7 +434,7 @@ const ALERTS: &[Alert] = &[
         "ForebayRegionDiffers",
         "0m",
         "forebay_indexer_region_differences > 0",
-        "found items that differ between two regions. Its log names the keys; run `forebay replicas repair`.",
+        "found items that differ between two regions. Run `forebay replicas repair`.",
     ),
     soon(
         "ForebayHttpsCertificateEnds",

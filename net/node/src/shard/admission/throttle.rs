@@ -15,7 +15,6 @@ use forebay_core::admission::{Arrival, Capacity, Cause, Operation, Throttle, Uni
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{ErrorDetail, ExceededLimit};
-use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
@@ -208,7 +207,8 @@ impl Metering {
         Refusal::throttled(message, ErrorDetail::throttled(exceeded)).retry_after(retry_after_nanos)
     }
 
-    /// Builds the text of a throttling error, which names the cause, the table, the key range and the hottest key.
+    /// Builds the text of a throttling error, which names the cause, the table and the partition. It has no key and no
+    /// boundary, because it goes to all clients of the partition, also to those that may not read it.
     fn reason(
         &self,
         groups: &Groups,
@@ -223,26 +223,20 @@ impl Metering {
             Operation::Write => "write units",
         };
         let name = cause.name(operation);
-        let range = groups.tables.partition_of(group).map_or(KeyRange::ALL, |(_, range, _)| range);
-        let border = |at: Option<&Separator>, none: &str| match at {
-            Some(at) if !at.as_bytes().is_empty() => format!("{at:?}"),
-            _ => none.to_owned(),
-        };
-        let (first, end) =
-            (border(Some(range.first()), "the first key"), border(range.end(), "the last key"));
+        let id = groups.store.groups.id(group).0;
         let why = if is_on_demand_max { Cause::ON_DEMAND_MAX } else { "" };
         let limit = match cause {
             Cause::Provisioned => format!(
                 "table {table} is limited to {limit} {units} a second{why}; the request was for the \
-                 partition from {first} to {end}"
+                 partition of group {id}"
             ),
             Cause::KeyRange => format!(
-                "the partition of table {table} from {first} to {end} is limited to {limit} \
+                "the partition of group {id} in table {table} is limited to {limit} \
                  {units} a second"
             ),
         };
-        let hottest = self.hottest_key(groups, group).map_or_else(String::new, |(key, percent)| {
-            format!("; {percent}% of the partition's requests are for key {key}")
+        let hottest = self.hottest_key(groups, group).map_or_else(String::new, |(_, percent)| {
+            format!("; {percent}% of the partition's requests are for one key")
         });
         let capacity = groups
             .tables

@@ -54,6 +54,7 @@ pub(super) struct Cluster {
     /// The busiest tables.
     pub(super) tables: Vec<Heat>,
     pub(super) table_count: usize,
+    pub(super) shows_keys: bool,
 }
 
 pub(super) struct NodeFacts {
@@ -73,7 +74,12 @@ pub(super) struct Risk {
 }
 
 /// For the node that listens at `bound`.
-pub(super) fn gather(bound: SocketAddr, quorums: String, last: &LastPoll) -> Facts {
+pub(super) fn gather(
+    bound: SocketAddr,
+    quorums: String,
+    last: &LastPoll,
+    shows_keys: bool,
+) -> Facts {
     let (now, native, mut name) = (unix_seconds(), address::local(bound), label(bound));
     let cluster = take_survey(&[native]).map(|mut survey| {
         let own = &mut survey.nodes[survey.first];
@@ -81,12 +87,18 @@ pub(super) fn gather(bound: SocketAddr, quorums: String, last: &LastPoll) -> Fac
             Some(_) => name.clone_from(&own.label),
             None => own.label.clone_from(&name),
         }
-        cluster(native, survey, now, last)
+        cluster(native, survey, now, last, shows_keys)
     });
     Facts { now, name, quorums, cluster: cluster.map_err(|failure| failure.message) }
 }
 
-fn cluster(native: SocketAddr, mut survey: Survey, now: u64, last: &LastPoll) -> Cluster {
+fn cluster(
+    native: SocketAddr,
+    mut survey: Survey,
+    now: u64,
+    last: &LastPoll,
+    shows_keys: bool,
+) -> Cluster {
     let up = survey.nodes.iter().filter(|node| !node.is_down);
     let shards: Vec<SocketAddr> = up.flat_map(|node| node.shards.clone()).collect();
     let (mut loads, mut tables) = (BTreeMap::new(), BTreeMap::<String, u64>::new());
@@ -137,7 +149,8 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64, last: &LastPoll) ->
             node,
         }
     };
-    let busiest = tables.iter().take(TABLES_MAX).map(|(name, _)| heat(&shards, name)).collect();
+    let busiest =
+        tables.iter().take(TABLES_MAX).map(|(name, _)| heat(&shards, name, shows_keys)).collect();
     let availability = availability(native, now).map_err(|error| error.to_string());
     // Last, so that a node that has died meanwhile is not shown as serving.
     let (jobs, usages) = Jobs::gather_by_node(&survey);
@@ -149,6 +162,7 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64, last: &LastPoll) ->
         warnings,
         tables: busiest,
         table_count: tables.len(),
+        shows_keys,
         availability,
         nodes: survey.nodes.into_iter().zip(usages).map(node).collect(),
     }
@@ -169,10 +183,15 @@ fn risk(members: &[GroupDescription], replicas: usize) -> Option<Risk> {
     (!risk.has_leader || risk.current_replicas < replicas).then_some(risk)
 }
 
-fn heat(shards: &[SocketAddr], table: &str) -> Heat {
+fn heat(shards: &[SocketAddr], table: &str, shows_keys: bool) -> Heat {
     let answers = ask_all(shards, &AdminCommand::Heat { table: table.to_owned() });
     let told = shards.iter().zip(answers).filter_map(|(shard, answer)| match answer {
-        Ok(AdminAnswer::Heat(heat)) => Some((*shard, heat)),
+        Ok(AdminAnswer::Heat(mut heat)) => {
+            if !shows_keys {
+                heat.hide_keys();
+            }
+            Some((*shard, heat))
+        }
         _ => None,
     });
     merge_reports(table, told.collect())

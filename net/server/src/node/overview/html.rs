@@ -284,17 +284,17 @@ fn tables(html: &mut Html, cluster: &Cluster) {
             .element("span", "note", format!(" {capacity}"))
             .markup("</h3>");
         html.markup(
-            "<table><tr><th>keys from<th>leader<th>load<th>read units<th>write units<th>throttled<th>hot keys",
-        );
+            "<table><tr><th>group<th>leader<th>load<th>read units<th>write units<th>throttled",
+        )
+        .markup(if cluster.shows_keys { "<th>hot keys" } else { "" });
         let loads = partitions.iter().map(|it| it.heat.work_halves());
         let most = loads.clone().max().unwrap_or(0).max(1);
         for (partition, load) in partitions.iter().zip(loads).take(ROWS_MAX) {
             let (heat, leader) =
                 (&partition.heat, partition.leader.map(|at| shard_name(&cluster.nodes, at)));
-            let first = if heat.first.is_empty() { "the first key" } else { &heat.first };
             let throttled = heat.reads_throttled + heat.writes_throttled;
             let keys = heat.top_keys.iter().map(|(key, percent)| format!("{key} ({percent} %)"));
-            html.markup("<tr>").element("td", "key", first);
+            html.markup("<tr>").element("td", "", heat.group);
             html.element("td", "", leader.as_deref().unwrap_or("none"));
             html.markup("<td><div class=bar style=\"width:")
                 .text(load * 160 / most)
@@ -305,7 +305,9 @@ fn tables(html: &mut Html, cluster: &Cluster) {
                 heat.write_units,
             );
             html.element("td", if throttled > 0 { "warning" } else { "" }, throttled);
-            html.element("td", "key", keys.collect::<Vec<_>>().join(", "));
+            if cluster.shows_keys {
+                html.element("td", "key", keys.collect::<Vec<_>>().join(", "));
+            }
         }
         html.markup("</table>");
         html.rest(ROWS_MAX, partitions.len(), "partitions; see forebay admin heat");

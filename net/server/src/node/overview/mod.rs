@@ -34,6 +34,7 @@ struct Cache {
 /// Lets the node's operator port serve the page, unless it does already.
 pub(super) fn show(node: &Node) {
     let Some(control) = node.control() else { return };
+    let shows_keys = control.shows_keys();
     control.show_overview(|| {
         let (native, (pages, lists)) = (node.native_addrs()[0], Default::default());
         let quorums = move || {
@@ -46,7 +47,7 @@ pub(super) fn show(node: &Node) {
             match page {
                 ClusterPage::Quorums => quorums(),
                 ClusterPage::Overview => cached(&pages, move || {
-                    html::page(&facts::gather(native, quorums(), &last_poll))
+                    html::page(&facts::gather(native, quorums(), &last_poll, shows_keys))
                 })
                 .unwrap_or_else(html::loading),
             }
