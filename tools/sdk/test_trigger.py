@@ -106,7 +106,7 @@ class Triggers(Case):
         self.table.put_item(Item={"pk": key, "version": version, **more})
 
     def failures(self):
-        rows = self.client.scan(TableName="forebay-trigger-failures", ConsistentRead=True)["Items"]
+        rows = self.client.scan(TableName=f"{self.table.name}.trigger-failures", ConsistentRead=True)["Items"]
         return [it for it in rows if it["trigger"]["S"] == self.trigger]
 
     def is_stream_empty(self):
@@ -222,9 +222,9 @@ class Triggers(Case):
         eventually(lambda: all(has_logged(f"ended {it}.") for it in "abcdef") and len(self.failures()) == 2)
         self.put("slow", 0)
         eventually(lambda: has_logged("began slow."))
-        rows = lambda: [it for it in self.client.scan(TableName="forebay-triggers")["Items"] if it["trigger"]["S"].startswith(self.trigger)]
+        rows = lambda: [it for it in self.client.scan(TableName=f"{self.table.name}.trigger-state")["Items"] if it["trigger"]["S"].startswith(self.trigger)]
         [lease] = [it for it in rows() if "beat" in it]
-        self.client.delete_item(TableName="forebay-triggers", Key={it: lease[it] for it in ["trigger", "id"]})
+        self.client.delete_item(TableName=f"{self.table.name}.trigger-state", Key={it: lease[it] for it in ["trigger", "id"]})
         # The new lease is 1.5 s old at its fourth beat.
         eventually(lambda: any(int(it["beat"]["N"]) > 3 for it in rows() if "beat" in it))
         node = ["--node", self.dev.ready["native"]]
@@ -246,6 +246,20 @@ class Triggers(Case):
         self.assertEqual((process.wait(120), self.function.seen, len(self.failures())), (1, {"last": [0]}, 0))
         self.assertIn("waiting up to 1 s", forebay(*self.command, self.function.url, "--wait-for-table", "1s").stderr)
         self.assertEqual(forebay(*self.command, self.function.url, "--redeliver", "--failure-table", "misspelt").returncode, 2)
+
+    def test_rows_in_the_shared_tables_are_still_used_and_no_new_failure_goes_there(self):
+        shared = ["--state-table", "forebay-triggers", "--failure-table", "forebay-trigger-failures"]
+        for version, options in enumerate([shared, []]):
+            process = self.start("--retries", "0", *options)
+            self.put("a", version, poison=True)
+            eventually(lambda: metric(process, "failed_records_total") == 1)
+            process.terminate()
+            self.assertEqual(process.wait(120), 0)
+        self.assertEqual(self.function.seen, {"a": [0, 1]}, "the second process continues from the checkpoint")
+        self.assertEqual([len(self.client.scan(TableName=shared[3])["Items"]), len(self.failures())], [1, 1])
+        self.function.handle_record = lambda record: None
+        self.assertIn("redelivered=2 kept=0", forebay(*self.command, self.function.url, "--redeliver").stdout)
+        self.assertEqual(self.client.scan(TableName=shared[3], ConsistentRead=True)["Items"] + self.failures(), [])
 
     def test_filters_a_window_and_a_clean_restart(self):
         self.put("a", 0)
@@ -315,9 +329,9 @@ class Triggers(Case):
             time.sleep(11)
             self.assertEqual([gaps_after_a_run(), gaps_after_a_run()], [version] * 2)
         # A long absence alone is none either.
-        for row in self.client.scan(TableName="forebay-triggers")["Items"]:
+        for row in self.client.scan(TableName=f"{self.table.name}.trigger-state")["Items"]:
             if "seen" in row and row["trigger"]["S"].startswith(self.trigger):
-                self.client.put_item(TableName="forebay-triggers", Item=row | {"seen": {"N": "1"}})
+                self.client.put_item(TableName=f"{self.table.name}.trigger-state", Item=row | {"seen": {"N": "1"}})
         self.assertEqual(gaps_after_a_run(), 1)
 
     def test_a_frozen_process_delivers_nothing_stale_and_expired_records_are_reported(self):

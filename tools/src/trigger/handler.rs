@@ -21,8 +21,28 @@ const TIMEOUT_SECONDS: u32 = 15 * 60;
 const EMULATOR_TIMEOUT_SECONDS_MIN: u32 = TIMEOUT_SECONDS + 60;
 const CONCURRENCY: u16 = 64;
 
-/// The text is for people.
-pub(super) type Invoked = std::result::Result<(), (Fault, String)>;
+pub(super) type Invoked = std::result::Result<(), (Fault, Problem)>;
+
+/// Why an invocation has failed, for people.
+#[derive(Default)]
+pub(super) struct Problem {
+    pub(super) summary: String,
+    /// The start of the response's body. It may quote items, so it goes to the failure table, and never to the log.
+    body: Option<String>,
+}
+
+impl From<String> for Problem {
+    fn from(summary: String) -> Problem {
+        Problem { summary, body: None }
+    }
+}
+
+impl Problem {
+    pub(super) fn with_body(&self) -> String {
+        let Problem { summary, body } = self;
+        body.as_ref().map_or_else(|| summary.clone(), |body| format!("{summary}: {body}"))
+    }
+}
 
 /// What a shard remembers of invocations without a response.
 #[derive(Default)]
@@ -131,7 +151,7 @@ impl Handler {
     pub(super) async fn post(&self, batch: &[Pending]) -> Invoked {
         // The file is read every time, so that a secret can be rotated without a restart.
         let secrets = self.header_file.as_deref().map(headers::read).transpose();
-        let secrets = secrets.map_err(|problem| (Fault::Unavailable, problem))?;
+        let secrets = secrets.map_err(|problem| (Fault::Unavailable, Problem::from(problem)))?;
         let records = Vec::from_iter(batch.iter().map(|it| &*it.json)).join(",");
         let request = self
             .client
@@ -143,7 +163,7 @@ impl Handler {
         let failed = |it: reqwest::Error| {
             (
                 if it.is_connect() { Fault::Unavailable } else { Fault::NoResponse },
-                cause(&it.without_url()),
+                Problem::from(cause(&it.without_url())),
             )
         };
         let mut response =
@@ -152,7 +172,7 @@ impl Handler {
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             body.extend_from_slice(&chunk);
             if body.len() > EVENT_BYTES_MAX {
-                return Err((Fault::Batch, "the response exceeds 6 MB".to_owned()));
+                return Err((Fault::Batch, "the response exceeds 6 MB".to_owned().into()));
             }
         }
         let (status, body) = (response.status().as_u16(), String::from_utf8_lossy(&body));
@@ -161,8 +181,8 @@ impl Handler {
         fault.map_or(Ok(()), |it| {
             let doubt =
                 if status < 300 && it == Fault::Batch { ", but not a plain success" } else { "" };
-            let body = body.replace(char::is_control, " ");
-            Err((it, format!("status {status}{doubt}: {body:.500}")))
+            let body = Some(format!("{body:.500}").replace(char::is_control, " "));
+            Err((it, Problem { summary: format!("status {status}{doubt}"), body }))
         })
     }
 }

@@ -129,12 +129,12 @@ pub(crate) struct Args {
     /// Post this trigger's records in the failure table again, remove those that succeed, and exit
     #[arg(long)]
     redeliver: bool,
-    /// The table for checkpoints and leases; it is created if necessary
-    #[arg(long, value_name = "NAME", default_value = "forebay-triggers")]
-    state_table: String,
-    /// The table for records that were given up; it is created if necessary
-    #[arg(long, value_name = "NAME", default_value = "forebay-trigger-failures")]
-    failure_table: String,
+    /// The table for checkpoints and leases; it is created if necessary [default: TABLE.trigger-state]
+    #[arg(long, value_name = "NAME")]
+    state_table: Option<String>,
+    /// The table for records that were given up; it is created if necessary [default: TABLE.trigger-failures]
+    #[arg(long, value_name = "NAME")]
+    failure_table: Option<String>,
     /// The address for health, metrics and status
     #[arg(long, value_name = "ADDR", default_value = "off")]
     http: HttpAt,
@@ -180,9 +180,7 @@ fn default_endpoint() -> Result<Url> {
 pub(crate) fn run(args: Args) -> Result<()> {
     let (table, name) =
         (args.table.clone(), args.name.clone().unwrap_or_else(|| "default".to_owned()));
-    if [&table, &args.state_table].contains(&&args.failure_table) || table == args.state_table {
-        return Err(usage("the table, --state-table and --failure-table must be three tables"));
-    }
+    let own_tables = store::own_tables(&args)?;
     let report = Arc::new(Report::new(&table, &name));
     let serve = |at| ControlServer::start_role(ControlConfig::at(at), report.clone());
     let control = args.http.0.filter(|_| !args.redeliver).map(serve).transpose()?;
@@ -192,7 +190,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
             (Endpoint::new(&url, "", args.profile.as_deref())?, Handler::new(&args)?);
         let id = format!("{table}/{name}");
         if args.redeliver {
-            let store = Store::open(endpoint, id, String::new(), &args).await?;
+            let store = Store::open(endpoint, id, String::new(), own_tables, &args).await?;
             let definition = session::stored_definition(&store, &args).await?;
             definition
                 .ok_or_else(|| usage(format!("table {table} has no trigger named {name}")))?;
@@ -209,7 +207,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
             console::note(&format!("warning: {warning}"));
         }
         let arn = format!("{prefix}/{label}");
-        let store = Store::open(endpoint, id, label, &args).await?;
+        let store = Store::open(endpoint, id, label, own_tables, &args).await?;
         session::define(&store, &arn, &args).await?;
         let (signals, is_stopping) = (listen_for_signals()?, Cell::new(false));
         let should_stop = || {

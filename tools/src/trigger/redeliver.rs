@@ -42,7 +42,7 @@ pub(super) async fn run(store: &Store, handler: &Handler) -> Result<()> {
 }
 
 impl Redelivery {
-    async fn take(&mut self, store: &Store, handler: &Handler, row: FailureRow) -> Result<()> {
+    async fn take(&mut self, store: &Store, handler: &Handler, row: FailureRow<'_>) -> Result<()> {
         let Some(json) = &row.record else {
             self.gaps += 1;
             return Ok(());
@@ -57,15 +57,15 @@ impl Redelivery {
             Some(_) => match handler.post(record.as_slice()).await {
                 Ok(()) => {
                     self.delivered += 1;
-                    return store.remove_failure(&row.id).await;
+                    return store.remove_failure(&row).await;
                 }
                 Err((Fault::Unavailable, problem)) => {
                     return Err(Failure::new(
                         Exit::Unreachable,
-                        format!("the handler is unavailable: {problem}"),
+                        format!("the handler is unavailable: {}", problem.summary),
                     ));
                 }
-                Err((_, problem)) => problem,
+                Err((_, problem)) => problem.summary,
             },
         };
         console::note(&format!("kept {}: {problem}", row.id));

@@ -322,12 +322,12 @@ impl Delivery<'_> {
         let was_stuck = lane.queue.is_stuck();
         let mut settled = lane.queue.settle(sent, fault);
         lane.doubt.note_delivered(settled.len());
-        report.invoked(settled.len(), problem.as_deref());
+        report.invoked(settled.len(), problem.as_ref().map(|it| &*it.summary));
         let problem = problem.unwrap_or_default();
         // A failed batch is first halved, until the record to blame is alone.
         let has_failed = fault.is_some_and(|it| it != Fault::Batch || sent == 1);
         if has_failed && self.should_give_up(&self.lanes.all[index].queue).await? {
-            self.give_up(&self.lanes.all[index].queue, &problem).await?;
+            self.give_up(&self.lanes.all[index].queue, &problem.with_body()).await?;
             let lane = &mut self.lanes.all[index];
             (settled, lane.doubt) = (lane.queue.remove(1), Doubt::default());
         }
@@ -335,8 +335,8 @@ impl Delivery<'_> {
         lane.retry_at = Instant::now() + lane.queue.pause();
         match (was_stuck, lane.queue.is_stuck()) {
             (false, true) => console::note(&format!(
-                "lane {index} of {id} is stuck at record {}, and its later records wait; repair the handler: {problem}",
-                lane.queue.records[0].sequence_number
+                "lane {index} of {id} is stuck at record {}, and its later records wait; repair the handler: {}",
+                lane.queue.records[0].sequence_number, problem.summary
             )),
             (true, false) => console::note(&format!("lane {index} of {id} is no longer stuck")),
             _ => {}
@@ -378,7 +378,7 @@ impl Delivery<'_> {
         console::note(&format!(
             "gave up on {id} after {}; it is in table {}",
             counted(attempts, "attempt"),
-            self.trigger.args.failure_table
+            self.trigger.store.failure_table
         ));
         Ok(())
     }

@@ -11,6 +11,7 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_core::limits::TABLE_NAME_BYTES_MAX;
 use forebay_server::console;
 use serde_json::{Value, json};
 
@@ -20,6 +21,8 @@ use crate::api::endpoint::Endpoint;
 use crate::api::stream::Listed;
 use crate::api::{Result, elements, usage};
 
+const SHARED_STATE: &str = "forebay-triggers";
+const SHARED_FAILURES: &str = "forebay-trigger-failures";
 const DEFINITION: &str = "definition";
 const SHARD: &str = "shard/";
 const PROCESS: &str = "worker/";
@@ -35,7 +38,8 @@ pub(super) struct Definition {
 }
 
 /// A row of the failure table.
-pub(super) struct FailureRow {
+pub(super) struct FailureRow<'a> {
+    table: &'a str,
     pub(super) id: String,
     /// Its JSON. None for a gap.
     pub(super) record: Option<String>,
@@ -50,7 +54,24 @@ pub(super) struct Store {
     /// The stream's label. The region in its ARN can differ between processes.
     pub(super) stream: String,
     state_table: String,
-    failure_table: String,
+    pub(super) failure_table: String,
+    /// Whether `--redeliver` has found rows of the trigger in [`SHARED_FAILURES`].
+    has_shared_failures: bool,
+}
+
+/// The names of the state table and the failure table. Each source table has its own, because failed records hold its
+/// items.
+pub(super) fn own_tables(args: &Args) -> Result<[String; 2]> {
+    let Args { table, state_table, failure_table, .. } = args;
+    let [state, failures] = [(state_table, "state"), (failure_table, "failures")]
+        .map(|(given, kind)| given.clone().unwrap_or_else(|| format!("{table}.trigger-{kind}")));
+    if state.len().max(failures.len()) > TABLE_NAME_BYTES_MAX {
+        return Err(usage("pass shorter names in --state-table and --failure-table"));
+    }
+    if [table, &state].contains(&&failures) || *table == state {
+        return Err(usage("the table, --state-table and --failure-table must be three tables"));
+    }
+    Ok([state, failures])
 }
 
 /// DynamoDB's form of an object of strings and numbers. Null members are left out.
@@ -125,16 +146,37 @@ async fn ensure_table(endpoint: &Endpoint, name: &str, may_create: bool) -> Resu
 }
 
 impl Store {
+    /// Takes the result of [`own_tables`].
     pub(super) async fn open(
         endpoint: Endpoint,
         id: String,
         stream: String,
+        [state_table, failure_table]: [String; 2],
         args: &Args,
     ) -> Result<Store> {
-        let (state_table, failure_table) = (args.state_table.clone(), args.failure_table.clone());
-        ensure_table(&endpoint, &state_table, !args.redeliver).await?;
-        ensure_table(&endpoint, &failure_table, !args.redeliver).await?;
-        Ok(Store { endpoint, id, stream, state_table, failure_table })
+        let mut store =
+            Store { endpoint, id, stream, state_table, failure_table, has_shared_failures: false };
+        // Release 0.5.0 kept all triggers' rows in two shared tables. Its processes may still hold leases there.
+        if args.state_table.is_none() && store.has_rows_in(SHARED_STATE).await? {
+            SHARED_STATE.clone_into(&mut store.state_table);
+        }
+        store.has_shared_failures = args.redeliver
+            && args.failure_table.is_none()
+            && store.has_rows_in(SHARED_FAILURES).await?;
+        ensure_table(&store.endpoint, &store.state_table, !args.redeliver).await?;
+        let may_create = !args.redeliver || store.has_shared_failures;
+        ensure_table(&store.endpoint, &store.failure_table, may_create).await?;
+        Ok(store)
+    }
+
+    /// False also if the table does not exist, or is closed to this key.
+    async fn has_rows_in(&self, table: &str) -> Result<bool> {
+        let mut request = query_of(&self.id);
+        (request["TableName"], request["Limit"]) = (json!(table), json!(1));
+        match self.endpoint.ask("Query", &request).await {
+            Err(error) if ["ResourceNotFound", "AccessDenied"].contains(&&*error.kind) => Ok(false),
+            page => Ok(page?["Count"].as_u64() > Some(0)),
+        }
     }
 
     fn stream_key(&self) -> String {
@@ -327,29 +369,33 @@ impl Store {
         Ok(self.endpoint.ask("PutItem", &request).await.map(drop)?)
     }
 
-    /// Visits the trigger's rows in the failure table, by ascending id.
+    /// Visits the trigger's rows in the failure tables, oldest table first, and by ascending id.
     pub(super) async fn for_each_failure(
         &self,
-        mut visit: impl AsyncFnMut(FailureRow) -> Result<()>,
+        mut visit: impl AsyncFnMut(FailureRow<'_>) -> Result<()>,
     ) -> Result<()> {
-        let mut request = query_of(&self.id);
-        request["TableName"] = json!(self.failure_table);
-        loop {
-            let page = self.endpoint.ask("Query", &request).await?;
-            for row in elements(&page["Items"]) {
-                let [id, record, omitted] = ["id", "record", "omitted"].map(|it| text(row, it));
-                visit(FailureRow { id: id.unwrap_or_default(), record, is_cut: omitted.is_some() })
-                    .await?;
+        let shared = self.has_shared_failures.then_some(SHARED_FAILURES);
+        for table in shared.into_iter().chain([&*self.failure_table]) {
+            let mut request = query_of(&self.id);
+            request["TableName"] = json!(table);
+            loop {
+                let page = self.endpoint.ask("Query", &request).await?;
+                for row in elements(&page["Items"]) {
+                    let [id, record, omitted] = ["id", "record", "omitted"].map(|it| text(row, it));
+                    let (id, is_cut) = (id.unwrap_or_default(), omitted.is_some());
+                    visit(FailureRow { table, id, record, is_cut }).await?;
+                }
+                if page["LastEvaluatedKey"].is_null() {
+                    break;
+                }
+                request["ExclusiveStartKey"] = page["LastEvaluatedKey"].clone();
             }
-            if page["LastEvaluatedKey"].is_null() {
-                return Ok(());
-            }
-            request["ExclusiveStartKey"] = page["LastEvaluatedKey"].clone();
         }
+        Ok(())
     }
 
-    pub(super) async fn remove_failure(&self, id: &str) -> Result<()> {
-        let request = json!({ "TableName": self.failure_table, "Key": self.row(id, json!({})) });
+    pub(super) async fn remove_failure(&self, row: &FailureRow<'_>) -> Result<()> {
+        let request = json!({ "TableName": row.table, "Key": self.row(&row.id, json!({})) });
         Ok(self.endpoint.ask("DeleteItem", &request).await.map(drop)?)
     }
 }
