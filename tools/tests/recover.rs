@@ -203,7 +203,9 @@ async fn last_replicas_are_readable_and_listed_after_a_power_cut_until_one_comma
         table.get(item).consistent(false).send().await.unwrap();
     }
     let status = || stdout(&forebay(&["status", "--http", &nodes.https[0].to_string()]));
-    wait_for("the status lists the partitions", || status().contains("table ledger, keys"));
+    wait_for("the status lists the partitions", || {
+        status().contains("% of its keys: 1 replica left")
+    });
     assert!(!status().contains("every shard is serving"));
 
     let command = ["admin", "recover", "--node", &first, "--lost", &fourth];

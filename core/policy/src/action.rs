@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::is_other_service;
 use crate::pattern::Pattern;
 
 macro_rules! actions {
@@ -60,16 +61,6 @@ impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{self:?}", if self.is_sts() { "sts" } else { "dynamodb" })
     }
-}
-
-/// Services whose actions applications' policies have beside DynamoDB's. Any other prefix may be a misspelling, which
-/// would disable a Deny.
-const OTHER_SERVICES: &str = "application-autoscaling backup bedrock cloudformation cloudwatch cognito-identity \
-    cognito-idp datapipeline dax ec2 ecr ecs es events execute-api firehose glue iam kinesis kms lambda logs \
-    resource-groups s3 secretsmanager ses sns sqs ssm states tag xray";
-
-pub(crate) fn is_other_service(name: &str) -> bool {
-    OTHER_SERVICES.split(' ').any(|it| it == name)
 }
 
 /// A set of actions.

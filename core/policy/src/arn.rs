@@ -1,8 +1,7 @@
 //! Checks the ARNs in a policy. A mistyped one would make an Allow too wide, or a Deny too narrow.
 
-use crate::action::is_other_service;
 use crate::pattern::Pattern;
-use crate::{ACCOUNT, Resource};
+use crate::{ACCOUNT, Resource, is_other_service};
 
 /// What an ARN can name below a table.
 const TABLE_PARTS: [&str; 5] = ["index", "stream", "backup", "export", "import"];

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::action::is_other_service;
+use crate::is_other_service;
 
 /// A condition key that Forebay evaluates.
 #[derive(Clone, Debug, PartialEq, Eq)]

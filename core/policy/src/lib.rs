@@ -50,6 +50,16 @@ pub const ACCOUNT: &str = "000000000000";
 /// The longest policy. DynamoDB has this limit for resource policies, and IAM's are lower.
 pub const POLICY_BYTES_MAX: usize = 20 * 1024;
 
+/// Services whose actions applications' policies have beside DynamoDB's. Any other prefix may be a misspelling, which
+/// would disable a Deny.
+const OTHER_SERVICES: &str = "application-autoscaling backup bedrock cloudformation cloudwatch cognito-identity \
+    cognito-idp datapipeline dax ec2 ecr ecs es events execute-api firehose glue iam kinesis kms lambda logs \
+    resource-groups s3 secretsmanager ses sns sqs ssm states tag xray";
+
+fn is_other_service(name: &str) -> bool {
+    OTHER_SERVICES.split(' ').any(|it| it == name)
+}
+
 /// What a policy is attached to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
