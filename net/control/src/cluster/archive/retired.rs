@@ -202,15 +202,18 @@ impl SystemState {
         let Some(table) = self.catalog.get(id).filter(|_| !self.catalog.is_retired(id)) else {
             return;
         };
-        // A storage replica confirms once it has applied the entry that closes its partition, and that entry binds the
-        // whole group. **Rule (name reuse).** A log replica confirms without having applied it, so it does not count.
+        // **Rule (name reuse).** A storage replica confirms once it has applied the entry that closes its partition, and
+        // that entry binds the whole group. A log replica, or a shard that has lost its member, confirms without it.
         let closed = &self.lingering.unflushed[&id].closed;
+        let is_open = |it: &Member| !closed.contains(&it.peer) && !self.context.is_gone(it.peer);
         let has_applied = |it: &Member| it.role == MemberRole::Storage && closed.contains(&it.peer);
-        let has_confirmed = |peer| closed.contains(&peer) || self.context.is_gone(peer);
+        let is_closed = |members: &[Member]| match members.iter().filter(|it| is_open(it)).count() {
+            0 => true,
+            1 => members.iter().any(has_applied),
+            _ => false,
+        };
         let partitions = || table.partitions.some(0, table.partitions.len());
-        if !table.partitions.holders().all(has_confirmed)
-            && !partitions().all(|it| it.members.configuration.members().iter().any(has_applied))
-        {
+        if !partitions().all(|it| is_closed(it.members.configuration.members())) {
             return;
         }
         if self.lingering.unflushed[&id].awaits_archive {

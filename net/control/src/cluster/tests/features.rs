@@ -207,11 +207,14 @@ fn a_recovery_that_loses_records_drops_a_deleted_tables_stream() {
 }
 
 #[test]
-fn a_table_with_a_stream_gives_up_its_name_while_a_zone_is_down() {
+fn a_table_with_a_stream_gives_up_its_name_while_each_partition_lacks_another_node() {
     let (mut world, shop) = World::with_index();
-    let shards = world.groups.iter().map(|(_, peer)| *peer);
-    let az = |peer: &Peer| topology().nodes[node_of(*peer)].az;
-    world.away = shards.filter(|peer| az(peer) == 0).collect();
+    let shards = |group| world.groups.iter().filter(move |it| it.0 == group).map(|it| it.1);
+    for group in world.groups_of(shop).collect::<Vec<_>>() {
+        let is_new = |peer: &Peer| world.away.iter().all(|it| node_of(*it) != node_of(*peer));
+        let away = shards(group).find(is_new).unwrap();
+        world.away.insert(away);
+    }
     world.state.delete(shop);
     world.await_drain(shop);
     assert!(world.state.catalog.named("shop").is_none());
