@@ -30,7 +30,15 @@ pub enum TlsError {
         /// What is wrong, and what would be right.
         problem: String,
     },
-    /// Certificate and key do not belong together, or the key is of an unknown kind.
+    /// The file holds a private key that cannot be used.
+    #[error("the key in {path} {problem}", path = .path.display())]
+    UnusableKey {
+        /// Which.
+        path: PathBuf,
+        /// What is wrong, and what to do.
+        problem: &'static str,
+    },
+    /// Certificate and key do not belong together.
     #[error("the key in {key} does not fit the certificate in {certificate}: {source}",
             key = .key.display(), certificate = .certificate.display())]
     Key {

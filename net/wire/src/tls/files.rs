@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use forebay_core::text;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -86,6 +87,7 @@ pub fn full_name(path: &Path) -> Result<Option<String>, TlsError> {
 }
 
 /// The host names and IP addresses for which the first certificate of a file is valid, without the name of its role.
+/// They include the mark [`NEEDS_GRANT`](super::NEEDS_GRANT), so a renewal keeps it like a host.
 ///
 /// # Errors
 /// It holds no certificate.
@@ -95,19 +97,55 @@ pub fn hosts(path: &Path) -> Result<Vec<String>, TlsError> {
     Ok(names.into_iter().filter(|name| Some(name) != role.as_ref()).collect())
 }
 
+/// Prepares a PEM text for a parser that skips each marker which does not begin a line. Joining files with `cat` leaves
+/// such markers, after a missing line break or a byte-order mark.
+pub(super) fn normalized(pem: &str) -> String {
+    pem.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")
+}
+
+fn read_pem(path: &Path, what: &'static str) -> Result<String, TlsError> {
+    let bytes =
+        std::fs::read(path).map_err(|source| TlsError::File { path: path.to_owned(), source })?;
+    let text = text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
+    match text.contains("-----BEGIN ") {
+        true => Ok(normalized(&text)),
+        false => Err(TlsError::NotPem { path: path.to_owned(), what }),
+    }
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let file = |source| TlsError::File { path: path.to_owned(), source };
-    let none = || TlsError::NotPem { path: path.to_owned(), what: "certificate" };
-    let pem = std::fs::read(path).map_err(file)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(none)
+    let pem = read_pem(path, "certificate")?;
+    let found = Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+    match pem.matches("BEGIN CERTIFICATE-").count() {
+        0 => Err(TlsError::NotPem { path: path.to_owned(), what: "certificate" }),
+        count if count == found.len() => Ok(found),
+        count => Err(TlsError::Certificate {
+            path: path.to_owned(),
+            problem: format!(
+                "only {} of its {count} certificates can be read; the others are incomplete or altered",
+                found.len()
+            ),
+        }),
+    }
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let pem =
-        std::fs::read(path).map_err(|source| TlsError::File { path: path.to_owned(), source })?;
-    PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|_| TlsError::NotPem { path: path.to_owned(), what: "private key" })
+    let pem = read_pem(path, "private key")?;
+    let unusable = |problem| TlsError::UnusableKey { path: path.to_owned(), problem };
+    if ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"].iter().any(|it| pem.contains(it)) {
+        return Err(unusable(
+            "is encrypted; remove its passphrase with `openssl pkey -in FILE -out NEW_FILE`",
+        ));
+    }
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
+        .map_err(|_| TlsError::NotPem { path: path.to_owned(), what: "private key" })?;
+    rustls::crypto::ring::sign::any_supported_type(&key).map_err(|_| {
+        unusable(
+            "is of an unsupported kind, such as P-521; use ECDSA on P-256 or P-384, Ed25519, or RSA with 2048 to \
+             4096 bits",
+        )
+    })?;
+    Ok(key)
 }
 
 /// An HTTPS server that asks for no client certificate, and when its own certificate ends.
@@ -292,7 +330,7 @@ impl ClientTls {
     #[doc(hidden)]
     pub fn of_region(authority: &str, certificate: &str, key: &str) -> Result<ClientTls, String> {
         let parse = |pem: &str| {
-            CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<Vec<_>>()
+            CertificateDer::pem_slice_iter(normalized(pem).as_bytes()).flatten().collect::<Vec<_>>()
         };
         let (chain, mut roots) = (parse(certificate), RootCertStore::empty());
         if roots.add_parsable_certificates(parse(authority)).0 == 0 {
@@ -300,7 +338,7 @@ impl ClientTls {
         }
         let name = chain.first().and_then(|own| name_after(REGION_PREFIX, own));
         let name = name.ok_or("the certificate is not a region's; see `forebay certs --region`")?;
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+        let key = PrivateKeyDer::from_pem_slice(normalized(key).as_bytes())
             .map_err(|_| "the key file has no private key")?;
         let credentials = Credentials { provider: provider(), roots: Arc::new(roots), chain, key };
         let files = TlsFiles::in_directory(Path::new(""), &name);

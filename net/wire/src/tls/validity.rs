@@ -35,6 +35,7 @@ fn time_at(certificate: &[u8], index: usize) -> Option<u64> {
 #[doc(hidden)]
 #[must_use]
 pub fn validities(pem: &str) -> Vec<Range<u64>> {
+    let pem = super::files::normalized(pem);
     let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
     certificates.filter_map(|it| Some(time_at(&it, 0)?..time_at(&it, 1)?)).collect()
 }

@@ -3,6 +3,7 @@
 
 mod accepted;
 mod authority;
+mod files;
 mod handshake;
 mod https;
 mod layer;
