@@ -76,7 +76,8 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let [archive, key, old, wrong] =
         ["archive", "key", "old", "wrong"].map(|it| dir.path().join(it));
     for file in [&key, &wrong] {
-        assert!(well(forebay(&["generate", "key", text(file)])).contains("USELESS"));
+        let output = forebay(&["generate", "key", text(file), "--accept-unencrypted"]);
+        assert!(well(output).contains("USELESS"));
     }
     fs::copy(&key, &old).unwrap();
     let plain = format!("[archive]\nurl = {archive:?}\ninterval_seconds = 0.2\n");
@@ -216,6 +217,7 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
     let Some(dir) = scratch() else { return };
     let [archive, key] = ["archive", "key"].map(|it| dir.path().join(it));
     well(forebay(&["generate", "key", text(&key)]));
+    assert!(!fs::read_to_string(&key).unwrap().contains("accept-unencrypted"));
     let sections = format!("[archive]\nurl = {archive:?}\ninterval_seconds = 0.2\n");
     let mut nodes = Layout::of(4).sections(&sections).start(dir.path());
     let with_key = format!("[encryption]\nkey_file = {key:?}\n");
@@ -307,14 +309,13 @@ fn a_recovery_takes_the_keys_and_policies_that_its_survivor_lacks_from_the_archi
     let policy = dir.join("policy.json");
     fs::write(&policy, r#"{"Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}"#).unwrap();
     let put = format!("policies put denies {}", text(&policy));
-    for line in [
-        &put,
-        "policies attach denies --key kept",
-        "keys revoke revoked",
-        "keys create late --read *",
-    ] {
+    for line in [&put, "policies attach denies --key kept", "keys create late --read *"] {
         change(&nodes, line);
     }
+    let unconfirmed = format!("{} did not confirm", nodes.natives[2]);
+    archived(dir, || {
+        refused_with(run(nodes.node(0), "admin keys revoke revoked"), 1, &[&unconfirmed])
+    });
     let expected = well(run(nodes.node(0), "admin keys list"));
     assert!(expected.contains("policies denies") && !expected.contains("revoked"), "{expected}");
     (0..2).for_each(|place| nodes.kill(place));

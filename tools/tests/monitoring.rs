@@ -264,6 +264,11 @@ const CASES: &[(&str, &str, &str)] = &[
         "9000000x30 1000x90",
     ),
     (
+        "ForebayUnrestrictedCertificate",
+        "forebay_tls_unrestricted_certificate_idle_seconds{instance=\"a\",name=\"client.client\"}",
+        "9000x30 0x90",
+    ),
+    (
         "ForebayRegionCertificateEnds",
         "forebay_indexer_region_certificate_ends_unix_seconds{instance=\"a\"}",
         "9000000x30 1000x90",

@@ -233,6 +233,10 @@ macro_rules! shard_metrics {
             /// The address of the HTTP port on which the node serves these metrics. It is unset at first, because that
             /// port opens after the shards have started.
             pub http_addr: std::sync::OnceLock<std::net::SocketAddr>,
+            /// The revision of the access keys on each thread of the router in this node's process. `u64::MAX` stands
+            /// for a thread without keys.
+            pub access_revisions: std::sync::OnceLock<Vec<Arc<std::sync::atomic::AtomicU64>>>,
+            unrestricted: Mutex<std::collections::BTreeMap<String, u64>>,
             definitions: Mutex<Arc<Definitions>>,
             leave: Mutex<LeaveNote>,
             moves: Mutex<Option<MovesStatus>>,
@@ -267,6 +271,8 @@ macro_rules! shard_metrics {
                     heat: Mutex::default(),
                     jobs_json: Mutex::default(),
                     http_addr: Default::default(),
+                    access_revisions: Default::default(),
+                    unrestricted: Mutex::default(),
                     definitions: Mutex::default(),
                     leave: Mutex::default(),
                     moves: Mutex::default(),
@@ -328,6 +334,8 @@ shard_metrics! {
     Gauge shards_slow;
     /// Shards, possibly including this one, that this shard sees running but unable to follow their leaders.
     Gauge shards_stalled;
+    /// 1 while the shard refuses applications, because it reaches neither the system group's leader nor most nodes.
+    Gauge cut_off;
     /// Members that wait for a snapshot, because their peers have trimmed the entries that they need.
     Gauge members_awaiting_snapshot;
     /// The largest number of chosen but unapplied entries of any member.

@@ -8,10 +8,15 @@
 //! A router connects to the shards with a node's certificate, so a shard cannot see which client sent a forwarded
 //! request. The router therefore *tags* a request with its client's identity, if the request is audited or the client
 //! may be restricted. The [`Tag`](forebay_core::message::Tag) travels in the request's envelope.
+//!
+//! **Rule (no right until granted).** A certificate with the mark [`NEEDS_GRANT`](forebay_wire::tls::NEEDS_GRANT) has
+//! only the rights that the policy gives its name. A router repeats the mark in its tags.
 
 use std::collections::BTreeMap;
 
-use forebay_dynamodb::auth::{Rights, check_pattern};
+use forebay_core::message::Tag;
+use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::{KeyInfo, Rights, check_pattern};
 use forebay_wire::tls::{REGION_PREFIX, Role};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +24,14 @@ use crate::audit::Sender;
 
 /// The error for a revoked certificate.
 pub const REVOKED: &str = "the certificate is revoked; ask an operator for one with another name";
+/// The name of the client certificate with which operators use tables.
+pub const OPERATORS_CLIENT: &str = "client.client";
+/// A server refuses applications once it has reached neither the system group's leader nor most nodes for this long.
+pub const CUT_OFF_NANOS: u64 = 10 * Nanos::PER_SECOND;
+/// The last word of the tag of a client whose certificate needs a grant.
+const TAG_MARK: &str = " needs-grant";
+/// The number of revoked access keys that a policy remembers.
+const REVOKED_KEYS_MAX: usize = 1024;
 /// The maximum length of a certificate name, which is that of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
@@ -50,8 +63,13 @@ pub struct Policy {
     /// policy. That matters to routers that have cached the previous policy, because they accept only a higher
     /// revision.
     pub revision: u64,
-    /// The limits by certificate name, such as `client.shop`. Any other certificate has all rights of its role.
+    /// The limits by certificate name, such as `client.shop`. Any other certificate has no rights if it needs a
+    /// grant, and otherwise all rights of its role.
     pub certificates: BTreeMap<String, Limit>,
+    /// The id and creation time of the access keys that were revoked last, oldest revocation first. Every node stores the
+    /// policy, so these revocations outlast a recovery of the system group from an outdated replica or archive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revoked_keys: Vec<(String, u64)>,
 }
 
 impl Policy {
@@ -101,8 +119,30 @@ impl Policy {
             Some(limit) => certificates.insert(name.to_owned(), limit),
             None => certificates.remove(name),
         };
-        Ok(Some(Policy { revision: unix_millis.max(self.revision + 1), certificates }))
+        Ok(Some(Policy { certificates, ..self.next(unix_millis) }))
     }
+
+    /// Returns a copy of the policy that remembers the revocation of `key`. None if this one does.
+    #[must_use]
+    pub fn with_revoked_key(&self, key: &KeyInfo, unix_millis: u64) -> Option<Policy> {
+        let (mut next, key) = (self.next(unix_millis), (key.id.clone(), key.created_unix_seconds));
+        if next.revoked_keys.contains(&key) {
+            return None;
+        }
+        next.revoked_keys.push(key);
+        next.revoked_keys.drain(..next.revoked_keys.len().saturating_sub(REVOKED_KEYS_MAX));
+        Some(next)
+    }
+
+    fn next(&self, unix_millis: u64) -> Policy {
+        Policy { revision: unix_millis.max(self.revision + 1), ..self.clone() }
+    }
+}
+
+/// Whether the identity is an operator's or a node's, which even a cut-off server serves.
+pub fn is_always_served(identity: &str) -> bool {
+    identity == OPERATORS_CLIENT
+        || [Role::Operator, Role::Node].iter().any(|role| identity.starts_with(role.prefix()))
 }
 
 /// Whether a policy can restrict or revoke this identity. That is true of the name of a client, an operator or a
@@ -139,8 +179,7 @@ pub enum RightsCommand {
     Set {
         /// The name in the certificates.
         name: String,
-        /// The new restriction or revocation. None lifts a restriction, so that the certificates have all rights of
-        /// their role.
+        /// The new restriction or revocation. None removes the name from the policy.
         limit: Option<Limit>,
     },
     /// Reads the policy. Only the shard that leads the system group accepts this command.
@@ -148,14 +187,43 @@ pub enum RightsCommand {
     /// Reads the shard's local copy of the policy. The field is the revision that the sender already has. If the
     /// shard's copy is not newer, the response is only `Accepted`. Every shard accepts this command.
     Poll(u64),
+    /// Reads the shard's [`Enforcement`]. Every shard accepts this command.
+    Report,
+    /// With true, lets a shard that is cut off serve applications until it reaches its cluster again, or restarts. Every
+    /// shard accepts this command.
+    ServeAlone(bool),
+}
+
+/// The response to [`RightsCommand::Report`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enforcement {
+    /// For how long the shard serves applications without further contact with its cluster. 0 if it is cut off.
+    pub serves_millis: u64,
+    /// The revision of the access keys that the router in the node's process uses. None if it has none.
+    pub access_revision: Option<u64>,
+    /// The client certificates that have used the shard with all rights during the last day, although the policy grants
+    /// them none. Each has the seconds since its last use.
+    pub unrestricted: BTreeMap<String, u64>,
 }
 
 /// Returns the text with which a router tags the requests that it forwards for `sender`: the sender's identity, a
-/// space, and its source address if known.
+/// space, its source address if known, and a mark if its certificate needs a grant.
 #[must_use]
 pub fn tag(sender: &Sender) -> String {
     let source = sender.source.map(|it| it.to_string()).unwrap_or_default();
-    format!("{} {source}", sender.identity)
+    format!("{} {source}{}", sender.identity, if sender.needs_grant { TAG_MARK } else { "" })
+}
+
+/// Whether the certificate of a tag's client needs a grant.
+#[must_use]
+pub fn has_mark(tag: Tag<'_>) -> bool {
+    tag.source().ends_with(TAG_MARK)
+}
+
+/// The address of a tag's client.
+#[must_use]
+pub fn source(tag: Tag<'_>) -> Option<std::net::SocketAddr> {
+    tag.source().split(' ').next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -166,6 +234,10 @@ mod tests {
     fn a_tag_has_the_identity_and_the_source() {
         assert_eq!(tag(&Sender::new("key.a", "1.2.3.4:5".parse().ok())), "key.a 1.2.3.4:5");
         assert_eq!(tag(&Sender::new("key.a", None)), "key.a ");
+        for address in [None, "[::1]:5".parse().ok()] {
+            let marked = tag(&Sender { needs_grant: true, ..Sender::new("client.a", address) });
+            assert_eq!((has_mark(Tag(&marked)), source(Tag(&marked))), (true, address));
+        }
     }
 
     #[test]

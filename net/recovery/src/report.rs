@@ -99,8 +99,8 @@ impl Report {
         let has_survivor =
             has_donor || survivor.and_then(|it| view.replica(it)).is_some_and(|it| !is_new(it));
         self.system = Some(if has_survivor { Source::Replica } else { Source::Empty });
-        let always = "The last changes of tables, access keys, rights and regions may be lost, including revocations, and a \
-                      table that was just deleted may return. Check `forebay admin keys list` and `rights list`.";
+        let always = "The last changes of tables, access keys, policies and regions may be lost, and a table that was just \
+                      deleted may return. Revocations that `revoke` has confirmed stay. Check `forebay admin keys list`.";
         let emptied = "The region's name and its pairings with other regions are lost. So are the access keys, unless an encrypted archive \
                        has them.";
         self.warnings.extend(view.warnings.iter().cloned().chain([always.to_owned()]));

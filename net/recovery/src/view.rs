@@ -182,7 +182,7 @@ async fn definitions(nodes: &Nodes, peer: Peer) -> Result<CatalogImage> {
         let RecoverAnswer::Definitions(page, archive, policy) = answer else {
             return Err(Error::Changed);
         };
-        (next, copy.archive, copy.policy) = (page.last().map(|it| it.0), archive, policy);
+        (next, copy.archive, copy.policy) = (page.last().map(|it| it.0), archive, *policy);
         for (id, item) in page {
             let words = "this release cannot read a table's definition; use the nodes' binary";
             let table = TableImage::from_bytes(&item.0).ok_or(Error::Refused(words.to_owned()))?;

@@ -149,11 +149,14 @@ pub struct Sender {
     pub source: Option<SocketAddr>,
     /// The identity of the router that vouches for both.
     pub router: Option<String>,
+    /// Its certificate has the mark [`NEEDS_GRANT`](crate::tls::NEEDS_GRANT).
+    #[serde(skip)]
+    pub needs_grant: bool,
 }
 
 impl Sender {
     /// A sender that is connected directly.
     pub fn new(identity: impl Into<String>, source: Option<SocketAddr>) -> Sender {
-        Sender { identity: identity.into(), source, router: None }
+        Sender { identity: identity.into(), source, router: None, needs_grant: false }
     }
 }

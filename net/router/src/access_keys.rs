@@ -69,6 +69,12 @@ impl AccessCache {
         (list, self.keys.revision(), self.follows, self.drives_encrypted())
     }
 
+    /// The revision of the list that counts.
+    pub(crate) fn revision(&self) -> Option<u64> {
+        let list = self.follower.list().filter(|_| self.follows);
+        list.map(|it| it.revision()).or(self.keys.revision())
+    }
+
     pub(crate) fn has_list(&self) -> bool {
         self.follows || self.keys.revision().is_some()
     }

@@ -45,7 +45,7 @@ pub fn create(path: &Path, accepts_unencrypted: bool) -> Result<(), Failure> {
     );
     if accepts_unencrypted {
         text += &format!(
-            "# Remove the next line if the archive has no unencrypted objects.\n{ACCEPT_UNENCRYPTED}\n"
+            "# Remove the next line once the archive has no unencrypted objects.\n{ACCEPT_UNENCRYPTED}\n"
         );
     }
     write(path, OpenOptions::new().create_new(true), (text + &new_key()).as_bytes())

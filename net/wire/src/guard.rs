@@ -12,7 +12,8 @@
 //! |---|---|---|
 //! | 0 | 8 | the ASCII text `envelope` |
 //! | 8 | 1 | 1 if the client is a router, otherwise 0 |
-//! | 9 | 7 or more | zeros, which a reader ignores |
+//! | 9 | 1 | 1 if the router's tags say which certificates need a grant; routers of release 0.5.0 send 0 |
+//! | 10 | 6 or more | zeros, which a reader ignores |
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,7 +58,7 @@ fn append_with_offer(
     let start = frame::begin(out);
     let end = out.len() + OFFER_BYTES + padding_bytes;
     out.extend_from_slice(&OFFER);
-    out.push(is_router.into());
+    out.extend_from_slice(&[is_router.into(); 2]);
     out.resize(end, 0);
     frame::archive(out, &DescribeNodeRequest { protocol_version });
     frame::seal(out, start, Kind::DescribeNode as u16, DescribeNodeRequest::VERSION, correlation);
@@ -74,6 +75,12 @@ pub fn has_offer(frame: &Frame<'_>) -> bool {
 #[must_use]
 pub fn is_from_router(frame: &Frame<'_>) -> bool {
     has_offer(frame) && frame.payload.get(OFFER.len()) == Some(&1)
+}
+
+/// Whether the router that has sent a frame of [`is_request`] says which of its clients need a grant.
+#[must_use]
+pub fn reports_marks(frame: &Frame<'_>) -> bool {
+    is_from_router(frame) && frame.payload.get(OFFER.len() + 1) == Some(&1)
 }
 
 /// The affiliation that a server has shown in its response to [`append_request`].

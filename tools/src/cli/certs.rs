@@ -10,24 +10,25 @@ use forebay_server::exit::Failure;
 
 use crate::common::certs::{
     AUTHORITY_DAYS, DAY, DAYS, Holder, ca, check_renewable, client_name, failed, folders, holder,
-    host, make_for, operator_name, region_name,
+    host, make_for, needs_grant, operator_name, region_name,
 };
 
 const EXAMPLES: &str = "Examples:
-  forebay certs certificates a b c                create a CA, and certificates for three nodes,
-                                                  clients and operators
+  forebay certs certificates a b c                create a CA, and certificates for three nodes
+                                                  and for operators
   forebay certs certificates d                    add a node's certificate later
   forebay certs certificates d --host 10.0.0.4    the same, also valid for HTTPS at that address
   forebay certs certificates a --renew            renew a node's certificate; then send the node SIGHUP
-  forebay certs certificates client --renew       renew the clients' certificate (or `operator`)
-  forebay certs certificates --client shop        add a client certificate with its own name
+  forebay certs certificates client --renew       renew the operators' client.pem (or `operator`)
+  forebay certs certificates --client shop        add an application's certificate, without rights
   forebay certs certificates --region us          add a certificate with which the region `us` replicates
   forebay certs certificates --list               list the certificates and their expiry
   forebay certs certificates --new-authority      start replacing the CA; prints the next steps
 
 Give each node authority.pem and its own two files, and name them in the [tls] section of its configuration.
-Give clients authority.pem, client.pem and client.key. Operators also need operator.pem and operator.key, for
-admin commands. Install a certificate with its own name as client.pem or operator.pem, and its key likewise.
+Give each application authority.pem and its own two files, renamed to client.pem and client.key, and grant it
+rights with `forebay admin rights grant`. The client.pem in this directory has all rights, and is for operators only.
+They also need operator.pem and operator.key, for admin commands.
 Keep authority.key, the CA's key, off the servers.";
 
 /// Create and renew the CA and the TLS certificates of a cluster
@@ -41,7 +42,7 @@ pub(crate) struct Args {
     #[arg(value_name = "NODE", value_parser = holder,
           required_unless_present_any = ["clients", "operators", "regions", "list", "new_authority", "end_old_authority", "update_folders", "check_replaces"])]
     nodes: Vec<Holder>,
-    /// Create a client certificate with this name; may be repeated
+    /// Create a client certificate with this name, which has no rights until you grant some; may be repeated
     #[arg(long = "client", value_name = "NAME", value_parser = client_name)]
     clients: Vec<Holder>,
     /// Create an operator certificate with this name; may be repeated
@@ -138,6 +139,13 @@ fn change(args: &Args) -> Result<(), Failure> {
     }
     for path in made {
         console::print(&format!("{}\n", path.display()));
+        if let Some(name) = tls::full_name(&path)?.filter(|_| !args.renew && needs_grant(&path)) {
+            let tables = name.trim_start_matches(Role::Client.prefix());
+            console::note(&format!(
+                "{name} has no rights until you grant some, as in: forebay admin rights grant {name} \
+                 --read '{tables}-*' --write '{tables}-*'"
+            ));
+        }
     }
     Ok(())
 }
@@ -175,7 +183,8 @@ fn list(directory: &Path) -> Result<(), Failure> {
             None => "?".to_owned(),
         };
         let file = path.file_name().unwrap_or_default().to_string_lossy();
-        text.push_str(&format!("{file:<24} {holder:<32} {ends:<20} {left}\n"));
+        let mark = if needs_grant(&path) { "; has only granted rights" } else { "" };
+        text.push_str(&format!("{file:<24} {holder:<32} {ends:<20} {left}{mark}\n"));
     }
     console::print(&text);
     Ok(())

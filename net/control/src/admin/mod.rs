@@ -30,7 +30,7 @@ use crate::audit::{AuditCommand, Record};
 use crate::cluster::{LeadershipChange, Topology, TopologyNode};
 use crate::frame::{self, SendBuf};
 use crate::recover::{RecoverAnswer, RecoverCommand};
-use crate::rights::{Policy, RightsCommand};
+use crate::rights::{Enforcement, Policy, RightsCommand};
 
 pub use crate::cluster::Rejected;
 pub use crate::cluster::archive::protocol::*;
@@ -655,6 +655,8 @@ pub enum AdminAnswer {
     /// The rights of certificates. This is the response to `RightsCommand::List`. It is also the response to
     /// `RightsCommand::Poll`, if the shard has a newer version of those rights than the sender.
     Rights(Policy),
+    /// The response to [`RightsCommand::Report`].
+    Enforcement(Enforcement),
     /// The response to [`AuditCommand::Read`].
     Audit(Vec<Record>),
     /// The node has accepted the command, which may not have taken effect yet. The sender repeats its request to learn

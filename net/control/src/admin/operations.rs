@@ -131,6 +131,9 @@ impl AdminCommand {
             Audit(AuditCommand::Report(_))           => row!(DENIALS,  [Accepted], Never),
             Rights(RightsCommand::List)              => row!(Operator, [Rights],   Never),
             Rights(RightsCommand::Poll(_))           => row!(Operator, [Rights | Accepted], Never),
+            Rights(RightsCommand::Report)            => row!(Operator, [Enforcement], Never),
+            Rights(RightsCommand::ServeAlone(true))  => row!(Operator, [Accepted], Always "ServeAlone"),
+            Rights(RightsCommand::ServeAlone(false)) => row!(Operator, [Accepted], Always "CancelServeAlone"),
             Rights(RightsCommand::Set { limit, .. }) => match limit {
                 Some(Limit::Restricted(_))           => row!(Operator, [Accepted], Change "RestrictCertificate"),
                 Some(Limit::Revoked)                 => row!(Operator, [Accepted], Change "RevokeCertificate"),

@@ -1,6 +1,7 @@
 //! Reports that a shard publishes for the operator HTTP server: which shards are unhealthy, which groups are at risk,
 //! and whether the shard can shut down safely.
 
+use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use super::ShardMetrics;
@@ -86,6 +87,19 @@ impl ShardMetrics {
     #[must_use]
     pub fn leave(&self) -> LeaveNote {
         self.leave.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes [`Enforcement::unrestricted`](crate::rights::Enforcement::unrestricted). Never blocks.
+    pub fn publish_unrestricted(&self, certificates: BTreeMap<String, u64>) {
+        if let Ok(mut held) = self.unrestricted.try_lock() {
+            *held = certificates;
+        }
+    }
+
+    /// The client certificates that are in use with all rights, as last published.
+    #[must_use]
+    pub fn unrestricted(&self) -> BTreeMap<String, u64> {
+        self.unrestricted.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Publishes the unhealthy shards, which may include this one. Never blocks.

@@ -166,6 +166,15 @@ impl Scrape {
         {
             family.encode_family(&[("name", name.as_str())])?.encode_gauge(&ends_at)?;
         }
+        let help = "Seconds since a client certificate with all rights and no grant last used this node, for up to a day";
+        let name = "tls_unrestricted_certificate_idle_seconds";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        let mut uses = Vec::from_iter(self.shards.iter().flat_map(|it| it.unrestricted()));
+        uses.sort();
+        uses.dedup_by(|later, first| later.0 == first.0);
+        for (name, idle_seconds) in uses {
+            family.encode_family(&[("name", name.as_str())])?.encode_gauge(&idle_seconds)?;
+        }
         let help = "TLS connections that were rejected or broke";
         let mut family =
             encoder.encode_descriptor("tls_refusals", help, None, MetricType::Counter)?;

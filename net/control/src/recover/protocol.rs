@@ -141,7 +141,7 @@ pub enum RecoverAnswer {
     /// The response to [`RecoverCommand::Definitions`]. The fields are one page of table ids with their definitions,
     /// the settings of the cluster's archive if it has one, and the restrictions and revocations of certificates. An
     /// empty list of tables marks the last page.
-    Definitions(Vec<(TableId, Bytes)>, Option<ClusterArchive>, Policy),
+    Definitions(Vec<(TableId, Bytes)>, Option<ClusterArchive>, Box<Policy>),
     /// The response to [`RecoverCommand::Inspect`].
     Details(ReplicaDetails),
     /// The response to [`RecoverCommand::HasRecord`].

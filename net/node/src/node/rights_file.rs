@@ -1,5 +1,5 @@
 //! The file `rights`: a node's copy of the [`Policy`], so that it enforces it from its start, even without the system
-//! group. It does not exist until an operator restricts or revokes a certificate.
+//! group. It does not exist until an operator grants rights, or revokes a certificate or a key.
 
 use std::io::ErrorKind;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

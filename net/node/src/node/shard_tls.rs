@@ -88,9 +88,10 @@ impl ShardTls {
             self.plain.insert(conn);
             return shard.connected(conn, listener, dialed, now);
         };
+        let (needs_grant, is_region) = (records.peer_needs_grant(), role.is_none());
         self.layer.opened(conn, records, early);
         let (operates, is_node) = (role.is_some_and(Role::operates), role == Some(Role::Node));
-        let shown = Shown { name: &name, operates, is_node, is_region: role.is_none(), source };
+        let shown = Shown { name: &name, operates, is_node, is_region, needs_grant, source };
         shard.connected_as(conn, listener, dialed, Some(shown), now);
     }
 

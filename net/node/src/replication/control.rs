@@ -148,6 +148,12 @@ impl Replication {
         self.mesh.missed_nanos(&self.members, peer, now)
     }
 
+    /// How long ago this shard last heard most nodes, counting its own. 0 while it hears them.
+    #[must_use]
+    pub fn majority_silence_nanos(&self, now: Nanos) -> u64 {
+        self.mesh.majority_silence_nanos(&self.members, now)
+    }
+
     /// Transfers the leadership of groups with a member that only other members reach. Call it periodically.
     pub fn yield_leads(&mut self, store: &mut Store, now: Nanos) {
         self.broken_links.yield_leads(&mut self.members, store, now);

@@ -264,6 +264,23 @@ impl Mesh {
         missed(peer).max(missed(peer.first_shard()))
     }
 
+    /// How long ago this shard last heard most nodes, counting its own. 0 while it hears them.
+    pub(super) fn majority_silence_nanos(&self, members: &Members, now: Nanos) -> u64 {
+        let Some(topology) = &self.topology else { return 0 };
+        let places = || (0..topology.nodes.len()).filter(|it| !topology.nodes[*it].is_gone());
+        let missed = |place| topology.peers_of(place).map(|it| self.missed_nanos(members, it, now));
+        // The other shards of a node may run without its first one.
+        let is_heard =
+            |place: &usize| *place == node_of(self.me) || missed(*place).any(|it| it == 0);
+        let lacking = (places().count() / 2 + 1).saturating_sub(places().filter(is_heard).count());
+        let Some(nth) = lacking.checked_sub(1) else { return 0 };
+        let silent = places().filter(|it| !is_heard(it));
+        let mut silences = Vec::from_iter(silent.filter_map(|it| missed(it).min()));
+        silences.sort_unstable();
+        // A shard counts as missed only a lease after its last heartbeat.
+        silences.get(nth).map_or(0, |it| it + members.liveness.settings().lease_nanos)
+    }
+
     /// Whether shard 0 knows of a node that is not shutting down.
     pub(super) fn other_nodes_stay(&self) -> bool {
         self.is_sparse && !self.roster.all_leave && self.links.is_up(self.me.first_shard())

@@ -118,9 +118,13 @@ pub enum ShardMessage {
     AskPolicy {
         /// The revision that the sender has.
         revision: u64,
+        /// The sender misses most nodes, and wants [`ShardMessage::LeadsSystem`] too. Release 0.5.0 ignores this.
+        seeks_leader: bool,
         /// The sender.
         from: Peer,
     },
+    /// The sender leads the system group, and holds its lease.
+    LeadsSystem,
     /// Sets the policy, if it is newer.
     Policy(Arc<Policy>),
     /// Sets the cluster's topology.

@@ -206,6 +206,8 @@ pub struct Shown<'a> {
     /// Whether the other end is another region of a global table, which may only replicate. `name` is then the region's
     /// name.
     pub is_region: bool,
+    /// Whether the certificate has no rights until an operator grants some.
+    pub needs_grant: bool,
     /// The other end's address.
     pub source: Option<SocketAddr>,
 }

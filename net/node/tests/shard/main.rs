@@ -34,6 +34,7 @@
 mod audit;
 mod checks;
 mod cluster;
+mod cut_off;
 mod deletions;
 mod envelopes;
 mod fair;

@@ -10,19 +10,21 @@ use forebay_core::message::*;
 use forebay_core::message::{Envelope, Tag};
 use forebay_core::table::{Features, StreamView, TableSettings};
 use forebay_core::transaction::HOME_TABLE;
-use forebay_dynamodb::auth::Rights;
+use forebay_dynamodb::auth::{AccessKey, Rights};
 use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, KeyCommand, RegionCommand, RestoreCommand,
 };
 use forebay_net::audit::{AuditCommand, Log, Sender};
 use forebay_net::frame::{self, FrameSerializer, SendBuf};
 use forebay_net::rights::{self, Limit, RightsCommand};
+use forebay_net::shard::ShardMessage;
+use forebay_wire::guard;
 
 use crate::requests::{absent, add, batch, bytes, delete, get, key, put, query, scan, update};
 use crate::shell::{Client, Reply, Sim, SimConfig, create_table};
 
 /// Each with its letter in the rows.
-const IDENTITIES: [(char, &str); 9] = [
+const IDENTITIES: [(char, &str); 11] = [
     ('N', "node.a"),
     ('O', "operator.ada"),
     ('C', "client.unrestricted"),
@@ -30,6 +32,8 @@ const IDENTITIES: [(char, &str); 9] = [
     ('w', "client.writer"),
     ('a', "client.admin"),
     ('s', "client.stranger"),
+    ('r', "client.marked-reader"),
+    ('m', "client.marked"),
     ('x', "client.revoked"),
     ('G', "region.eu"),
 ];
@@ -80,8 +84,9 @@ impl Row {
     pub(crate) fn is_denied(&self, sim: &mut Sim, name: &str, tag: Option<&str>) -> bool {
         let (client, mut out) = (sim.connect_as(0, name), SendBuf::new());
         let source = "10.0.0.7:7".parse().ok();
-        let tag =
-            tag.map(|it| rights::tag(&Sender { identity: it.to_owned(), source, router: None }));
+        let sender =
+            |it: &str| Sender { needs_grant: it.contains("marked"), ..Sender::new(it, source) };
+        let tag = tag.map(|it| rights::tag(&sender(it)));
         let envelope = Envelope { tag: tag.as_deref().map(Tag), ..Envelope::EMPTY };
         let header =
             frame::Header { kind: self.kind as u16, version: self.version, correlation: 1 };
@@ -202,7 +207,7 @@ fn control_rows(table: u64) -> Vec<Row> {
         row("NOCa", &ConfigureTableRequest { table, settings: &settings, enforce_capacity: false })
     };
     vec![
-        row("NOCrwasG", &DescribeNodeRequest { protocol_version: 1 }),
+        row("NOCrwasmG", &DescribeNodeRequest { protocol_version: 1 }),
         row("NOCrwas", &ListTablesRequest { start_after: "", limit: 0 }),
         row("NOCrwa", &DescribeTableRequest { name: "shop" }),
         row("NOCrwa", &DescribeTableRequest { name: &stream_table_name("shop") }),
@@ -229,6 +234,8 @@ fn control_rows(table: u64) -> Vec<Row> {
         row("NO", &ChangeRequest::Partition(1, PartitionRequest::Check(String::new()))),
         command("NOG", AdminCommand::Describe),
         command("NO", AdminCommand::Jobs),
+        command("NO", AdminCommand::Rights(RightsCommand::Report)),
+        command("NO", AdminCommand::Rights(RightsCommand::ServeAlone(false))),
         command("NO", AdminCommand::Restore(Box::new(RestoreCommand::List))),
         command(
             "NO",
@@ -269,6 +276,7 @@ fn every_kind_of_request_is_allowed_to_exactly_these_identities() {
         .0;
     let home = sim.create_table(HOME_TABLE, None, 1).id.0;
     set(sim, "client.reader", restricted(["shop*", "other", "other"]));
+    set(sim, "client.marked-reader", restricted(["shop*", "other", "other"]));
     set(sim, "client.writer", restricted(["other", "shop*", "other"]));
     set(sim, "client.admin", restricted(["other", "other", "shop*"]));
     set(sim, "client.stranger", restricted(["other"; 3]));
@@ -330,4 +338,82 @@ fn a_change_reaches_the_open_connections_of_every_shard_and_survives_a_restart()
     let operator = sim.connect_as(0, &name);
     let own = admin(sim, operator, &AdminCommand::Rights(RightsCommand::Set { name, limit }));
     assert!(matches!(own, AdminAnswer::Refused(_)), "{own:?}");
+}
+
+/// Appends a request that a router sends for the client `name`.
+pub(crate) fn append_tagged(out: &mut SendBuf, correlation: u64, name: Option<&str>, row: &Row) {
+    let tag = name.map(|it| rights::tag(&Sender::new(it, None)));
+    let envelope = Envelope { tag: tag.as_deref().map(Tag), ..Envelope::EMPTY };
+    let header = frame::Header { kind: row.kind as u16, version: row.version, correlation };
+    frame::append_payload(out, header, &envelope, |out| out.extend_from_slice(&row.payload));
+}
+
+#[test]
+fn a_router_that_omits_marks_serves_only_certificates_with_a_grant() {
+    let sim = &mut Sim::new(SimConfig::SMALL, 1);
+    let read = row("", &scan(sim.create_table("shop", None, 1).id.0));
+    set(sim, "client.granted", restricted(["*"; 3]));
+    for is_released in [false, true] {
+        let (router, mut current, mut out) =
+            (sim.connect_as(0, "node.a"), SendBuf::new(), SendBuf::new());
+        guard::append_router_request(&mut current, 0);
+        let greeting = frame::split(&current).unwrap().unwrap();
+        let mut payload = greeting.payload.to_vec();
+        payload[9] = u8::from(!is_released);
+        let (kind, version, correlation) =
+            (greeting.kind, greeting.message_version, greeting.correlation);
+        let header = frame::Header { kind, version, correlation };
+        frame::append_payload(&mut out, header, &Envelope::EMPTY, |out| {
+            out.extend_from_slice(&payload)
+        });
+        let names = ["client.earlier", "client.granted", "client.client", "key.app"];
+        (101..).zip(names).for_each(|(id, name)| append_tagged(&mut out, id, Some(name), &read));
+        sim.send_bytes(router, &out);
+        let denials = [101, 102, 103, 104].map(|id| sim.wait(router, id).code().is_some());
+        assert_eq!(denials, [is_released, false, false, false]);
+        // With a fresh policy, that router would name no client at all.
+        let polled = admin(sim, router, &AdminCommand::Rights(RightsCommand::Poll(0)));
+        assert_eq!(matches!(polled, AdminAnswer::Refused(_)), is_released);
+    }
+}
+
+#[test]
+fn a_shard_names_the_certificates_that_are_in_use_with_all_rights_and_no_grant() {
+    let sim = &mut Sim::new(SimConfig::SMALL, 1);
+    let read = row("", &scan(sim.create_table("shop", None, 1).id.0));
+    for name in ["client.direct", "client.later-granted", "client.marked", "operator.ada"] {
+        read.is_denied(sim, name, None);
+    }
+    for name in ["client.routed", "client.marked-routed", "key.app"] {
+        read.is_denied(sim, "node.a", Some(name));
+    }
+    set(sim, "client.later-granted", restricted(["*"; 3]));
+    let operator = sim.connect_as(0, "operator.ada");
+    let answer = admin(sim, operator, &AdminCommand::Rights(RightsCommand::Report));
+    let AdminAnswer::Enforcement(report) = answer else { panic!("{answer:?}") };
+    assert_eq!(Vec::from_iter(report.unrestricted.keys()), ["client.direct", "client.routed"]);
+}
+
+#[test]
+fn a_nodes_copy_of_the_policy_revokes_a_key_that_a_recovery_has_brought_back() {
+    let key = |created| AccessKey::generate("app".to_owned(), Rights::default(), created, || 1);
+    let run = |sim: &mut Sim, command| {
+        let operator = sim.connect_as(0, "operator.ada");
+        admin(sim, operator, &AdminCommand::Keys(command))
+    };
+    let count = |sim: &mut Sim| match run(sim, KeyCommand::List) {
+        AdminAnswer::KeyInfos(keys) => keys.len(),
+        other => panic!("{other:?}"),
+    };
+    let [mut lost, mut recovered] = [1, 2].map(|seed| Sim::new(SimConfig::SMALL, seed));
+    for sim in [&mut lost, &mut recovered] {
+        assert_eq!(run(sim, KeyCommand::Create(Box::new(key(1)))), AdminAnswer::Accepted);
+    }
+    run(&mut lost, KeyCommand::Revoke { id: key(1).info.id });
+    lost.steps(2);
+    let copy = ShardMessage::Policy(lost.hosts[0].shard.policy().clone());
+    recovered.hosts[0].shard.deliver(copy, recovered.now);
+    assert_eq!(count(&mut recovered), 0);
+    run(&mut recovered, KeyCommand::Create(Box::new(key(2))));
+    assert_eq!(count(&mut recovered), 1, "an operator may import the id again");
 }

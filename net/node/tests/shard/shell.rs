@@ -397,13 +397,14 @@ impl Sim {
         self.connect_as(shard, "")
     }
 
-    /// With the certificate of a name such as `client.shop`.
+    /// With the certificate of a name such as `client.shop`. One that begins with `client.marked` needs a grant.
     pub(crate) fn connect_as(&mut self, shard: usize, name: &str) -> Client {
         let shown = name.split_once('.').map(|(role, name)| Shown {
             name,
             operates: ["node", "operator"].contains(&role),
             is_node: role == "node",
             is_region: role == "region",
+            needs_grant: name.starts_with("marked"),
             source: "10.0.0.9:9".parse().ok(),
         });
         let host = &mut self.hosts[shard];

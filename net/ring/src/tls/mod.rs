@@ -51,8 +51,8 @@ mod tests;
 mod trust;
 
 pub use forebay_wire::tls::{
-    ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, certificates_in,
-    describe, full_name, hosts, is_older, validities,
+    ClientTls, NEEDS_GRANT, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream,
+    certificates_in, describe, full_name, hosts, is_older, validities,
 };
 pub use https::{HTTPS_HANDSHAKES_MAX, HTTPS_MEMORY_BYTES, HttpsFiles};
 pub use node::NodeTls;

@@ -204,11 +204,13 @@ impl<M: Machine> Machine for WithTls<M> {
             self.machine.connected(conn, listener, dialed, now);
             return self.machine.identify(conn, Sender::new(ANONYMOUS, source));
         };
+        let needs_grant = records.peer_needs_grant();
         role_tls.layer.opened(conn, records, early);
         self.machine.connected(conn, listener, dialed, now);
         // An HTTPS client has no certificate.
         let identity = role.filter(|_| !name.is_empty()).map(|it| [it.prefix(), &name].concat());
-        self.machine.identify(conn, Sender::new(identity.as_deref().unwrap_or(ANONYMOUS), source));
+        let sender = Sender::new(identity.as_deref().unwrap_or(ANONYMOUS), source);
+        self.machine.identify(conn, Sender { needs_grant, ..sender });
         if role != Some(Role::Node) {
             self.machine.restrict(conn);
         }

@@ -367,6 +367,9 @@ impl Router {
         if frame.correlation == super::senders::POLL {
             return self.policy_polled(at, frame);
         }
+        if frame.correlation == super::contact::CONTACT {
+            return self.contact_reported(at, frame);
+        }
         if frame.correlation == super::unreachable::REPORT {
             return self.unreachable_reported(frame);
         }

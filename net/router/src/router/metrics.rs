@@ -1,5 +1,6 @@
 //! A router thread's metrics. That thread writes them, and any thread may read them.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use forebay_core::message::{ErrorCode, Kind};
@@ -20,6 +21,8 @@ macro_rules! values {
             pub replies: Vec<Counter>,
             /// Responses to requests for items. The thread adds to them with `try_lock`.
             pub tables: Mutex<TableCounts>,
+            /// The revision of the thread's access keys; `u64::MAX` without any.
+            pub(super) access_revision: Arc<AtomicU64>,
             /// The latency of the DynamoDB API, by operation.
             pub(super) api: [Arc<LatencyHistogram>; OPERATIONS.len()],
             $(#[doc = $help] pub $name: $kind,)*
@@ -32,6 +35,7 @@ macro_rules! values {
                     requests: counters(METRIC_NAMES.requests),
                     replies: counters(METRIC_NAMES.replies),
                     tables: Mutex::default(),
+                    access_revision: Arc::new(u64::MAX.into()),
                     api: Default::default(),
                     $($name: $kind::default(),)*
                 }
@@ -79,6 +83,7 @@ values! {
     Counter dynamodb_server_errors: "Responses of the DynamoDB API with status 500 or 503",
     Counter dynamodb_calls_shed: "Calls of the DynamoDB API that were refused because they had waited too long for this overloaded router",
     Gauge access_keys: "Access keys that the DynamoDB API accepts",
+    Gauge cut_off: "1 while the router refuses applications, because it reaches neither the system group's leader nor most nodes",
     Gauge access_keys_age_seconds: "Time since the system group last confirmed the access keys, or since the start",
     Gauge lookups_waiting: "Lookups queued for the next frame",
     Gauge turn_recent_max_microseconds: "Longest turn of the event loop in the last one to two minutes",

@@ -27,6 +27,7 @@
 //! | `paths` | probes for a network that loses large packets |
 //! | `drain` | leaving a load balancer before a stop |
 //! | `senders` | clients' identities, for rights and the audit log |
+//! | `contact` | refusing applications while the router is cut off |
 //! | `limit` | the limit on client connections |
 //! | `throttles` | token buckets for the tables and partitions that shards throttle |
 //! | `requests` | the table of requests in flight |
@@ -39,6 +40,7 @@
 
 mod api;
 mod batch;
+mod contact;
 mod describe;
 mod discovery;
 mod drain;
@@ -144,6 +146,7 @@ pub struct Router {
     http: Http,
     names: Names,
     senders: senders::Senders,
+    contact: contact::Contact,
     upstreams: Upstreams,
     watch: Watch,
     routes: Routes,
@@ -189,6 +192,7 @@ impl Router {
             http: Http::default(),
             names: Names::default(),
             senders: senders::Senders::default(),
+            contact: contact::Contact::default(),
             routes: Routes::new(context.zone, context.forget_nanos),
             complete: vec![false; servers.len()],
             lookups: Lookups::new(servers, context.random_seed),
@@ -340,6 +344,7 @@ impl Router {
         self.throttles.tick(now);
         self.find_crowding_table();
         self.poll_policy();
+        self.follow_contact();
         self.report_denials();
         self.report_unreachable();
         self.is_calm = self.requests.count() == 0 && !self.upstreams.is_busy();

@@ -103,6 +103,14 @@ impl Router {
             self.context.metrics.answered();
             return Ok(());
         }
+        // A transaction's steps go on to the shards, which let it end.
+        if self.contact.is_cut_off
+            && kind != Kind::Transact
+            && self.senders.is_application(caller.conn)
+        {
+            let refusal = Refusal::constant(ErrorCode::Overloaded, super::contact::CUT_OFF);
+            return Err(refusal.retry_after(Nanos::PER_SECOND));
+        }
         self.submit(caller, frame.payload);
         Ok(())
     }

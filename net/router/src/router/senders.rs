@@ -2,7 +2,8 @@
 //! revoked, and which denials go to the audit log.
 //!
 //! The shards check the rights. The thread polls the policy from the shard that it has used last, only to leave out
-//! unrestricted clients' tags, and to close connections. While its copy is not fresh, it tags all their requests.
+//! unrestricted clients' tags, and to close connections. While its copy is not fresh, it tags all their requests. A
+//! shard that is cut off refuses the poll, so that it can tell operators and nodes from applications.
 
 use std::sync::Arc;
 
@@ -26,6 +27,8 @@ pub(super) const POLL: u64 = 1;
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// How long a shard's response counts.
 const FRESH_NANOS: u64 = 3 * POLL_NANOS;
+/// An unrestricted client's request is tagged this often, so that the shards know that its certificate is in use.
+const IN_USE_NANOS: u64 = 60 * Nanos::PER_SECOND;
 const REPORT_NANOS: u64 = Nanos::PER_SECOND;
 
 #[derive(Debug)]
@@ -35,6 +38,8 @@ struct Client {
     tag: Option<Arc<str>>,
     is_revocable: bool,
     is_limited: bool,
+    is_always_served: bool,
+    tag_at: Nanos,
 }
 
 /// The identity behind each client connection.
@@ -69,8 +74,17 @@ impl Senders {
     pub(super) fn tag(&mut self, caller: &Caller, now: Nanos) -> Option<Arc<str>> {
         let is_fresh = now < self.fresh_until;
         let client = self.client(caller.conn)?;
-        let is_checked = client.is_limited || client.is_revocable && !is_fresh;
+        let is_checked = client.is_limited
+            || client.is_revocable && (!is_fresh || now >= client.tag_at)
+            || client.is_always_served && !is_fresh;
+        if is_checked {
+            client.tag_at = now + IN_USE_NANOS;
+        }
         client.tag.as_ref().filter(|_| is_checked || is_audited(caller.kind)).cloned()
+    }
+
+    pub(super) fn is_application(&mut self, conn: ConnId) -> bool {
+        self.client(conn).is_none_or(|it| !it.is_always_served)
     }
 
     /// The address of a connection's client.
@@ -119,14 +133,22 @@ impl Router {
         clients.resize_with(clients.len().max(slot + 1), || None);
         let (tag, is_revocable) =
             (Some(rights::tag(&sender).into()), rights::is_revocable(&sender.identity));
-        clients[slot] = Some(Client { conn, sender, tag, is_revocable, is_limited: false });
+        clients[slot] = Some(Client {
+            conn,
+            is_always_served: rights::is_always_served(&sender.identity),
+            sender,
+            tag,
+            is_revocable,
+            is_limited: false,
+            tag_at: Nanos(0),
+        });
         self.apply_policy(slot);
     }
 
     fn apply_policy(&mut self, slot: usize) {
         let Some(client) = &mut self.senders.clients[slot] else { return };
         let limit = self.senders.policy.limit(&client.sender.identity);
-        client.is_limited = limit.is_some();
+        client.is_limited = limit.is_some() || client.sender.needs_grant;
         if limit == Some(&Limit::Revoked) {
             let (code, sender) = (ErrorCode::AccessDenied as u16, client.sender.clone());
             self.clients.refuse(

@@ -97,6 +97,12 @@ static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| frame::farewell(FULL));
 pub type RouterServer = RoleServer<RouterRole>;
 
 impl RouterServer {
+    /// The revision of each thread's access keys, with which the router's node confirms a revocation.
+    #[must_use]
+    pub fn access_revisions(&self) -> Vec<Arc<std::sync::atomic::AtomicU64>> {
+        self.role().threads.iter().map(|it| Arc::clone(&it.access_revision)).collect()
+    }
+
     /// Starts a router.
     ///
     /// # Errors

@@ -90,6 +90,11 @@ impl RoleSource for RouterRole {
         let (ready, state, reason) = match (is_ready, complete) {
             _ if self.drain.has_begun() => (false, "stopping", Some("the router is stopping")),
             (false, _) => (false, "waiting", Some("no MemDS server is complete yet")),
+            _ if self.threads.iter().any(|thread| thread.cut_off.get() > 0) => {
+                let reason = "the router refuses applications, because it reaches neither the system group's \
+                              leader nor most nodes";
+                (true, "cut off", Some(reason))
+            }
             _ if self.paths.are_broken() => {
                 let reason = "the router loses large packets to or from most other nodes, and fails `GET /`: check \
                               the MTU of its network";

@@ -79,6 +79,11 @@ impl Colocated {
         let native = node.native_addrs()[0];
         let node_id = node.nodes()[0].directory().node_id().to_be_bytes();
         roles.start(native, node_id, node_config, config.clone())?;
+        if let Some(router) = &roles.router {
+            node.metrics()
+                .iter()
+                .for_each(|it| _ = it.access_revisions.set(router.access_revisions()));
+        }
         if let Some(targets) = config.canary {
             let host = roles.host(native, node_config, config.router.as_ref(), node.metrics());
             let config = canary_config(native, node_config, targets, host);

@@ -185,6 +185,11 @@ impl Records {
         super::role::name_after(super::REGION_PREFIX, self.peer_chain()?.first()?)
     }
 
+    /// Whether the other side's certificate has the mark [`NEEDS_GRANT`](super::NEEDS_GRANT).
+    pub fn peer_needs_grant(&self) -> bool {
+        self.peer_chain().and_then(<[_]>::first).is_some_and(super::role::needs_grant)
+    }
+
     /// The other side's certificates, its own first; None if it has shown none.
     pub fn peer_chain(&self) -> Option<&[CertificateDer<'static>]> {
         match &self.side {

@@ -19,6 +19,8 @@
 //! TLS connection, and it has a name of the required role. NAME consists of letters, digits, `-`
 //! and `.`. The first label is a role and not a host name, so a certificate that was issued for
 //! another purpose cannot pass as one of these.
+//!
+//! A client's certificate with the further name [`NEEDS_GRANT`] has no rights until an operator grants some.
 
 use std::sync::Arc;
 
@@ -35,6 +37,14 @@ use rustls::{
 
 /// What the name in another region's certificate begins with. [`Role`] is released, and cannot get a variant for it.
 pub const REGION_PREFIX: &str = "region.";
+
+/// The name that marks a client's certificate as needing a grant. No host has it, because `.invalid` is reserved.
+pub const NEEDS_GRANT: &str = "needs-grant.forebay.invalid";
+
+pub(super) fn needs_grant(certificate: &CertificateDer<'_>) -> bool {
+    let parsed = webpki::EndEntityCert::try_from(certificate);
+    parsed.is_ok_and(|it| it.valid_dns_names().any(|name| name.eq_ignore_ascii_case(NEEDS_GRANT)))
+}
 
 pub(super) fn name_after(prefix: &str, certificate: &CertificateDer<'_>) -> Option<String> {
     let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;

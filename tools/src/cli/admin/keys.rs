@@ -1,11 +1,14 @@
 //! `admin keys`: the access keys of the DynamoDB API.
 
+use std::fs::{File, Permissions};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use forebay_core::calendar;
 use forebay_dynamodb::auth::{
-    AccessCommand, AccessKey, Entry, Grants, KeyInfo, RetryIds, Rights, check_key_name,
-    check_pattern,
+    AccessAnswer, AccessCommand, AccessKey, Entry, Grants, KeyInfo, RetryIds, Rights,
+    check_key_name, check_pattern,
 };
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::client::availability::unix_seconds;
@@ -14,7 +17,7 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use rand::Rng as _;
 
-use super::policies;
+use super::{enforcement, policies};
 use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
@@ -27,7 +30,7 @@ const EXAMPLES: &str = "Examples:
   forebay admin keys revoke shop
 
 In a pattern, * stands for any characters; quote it. No right includes another. `create` is the only command that
-shows the secret.";
+shows the secret. If its output goes to a file, only that file's owner can read it afterwards.";
 
 /// MemDS servers and routers each poll four times a second.
 pub(super) const PROPAGATION: Duration = Duration::from_secs(1);
@@ -97,7 +100,7 @@ enum Command {
         #[arg(long, value_name = "KEY", group = "changes")]
         untag: Vec<String>,
     },
-    /// Revoke a key permanently; routers reject it within a second
+    /// Revoke a key permanently; fails unless every node confirms that within ten seconds
     Revoke {
         /// The key's name or id
         key: String,
@@ -144,6 +147,9 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
             if *import {
                 console::note(&format!("imported the key {name} ({})", key.info.id));
             } else {
+                if let Err(error) = hide_output() {
+                    console::note(&format!("other users may be able to read the secret: {error}"));
+                }
                 console::print(&credentials(&key, *json));
                 console::note(&format!("created the key {name}; its secret cannot be shown again"));
             }
@@ -181,13 +187,15 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         }
         Command::Revoke { key } => {
             let KeyInfo { id, name, .. } = find(&cluster, key)?;
-            change(&cluster, KeyCommand::Revoke { id: id.clone() })?;
-            console::print(&format!("revoked the key {name} ({id})\n"));
+            cluster.submit(&AdminCommand::Keys(KeyCommand::Revoke { id: id.clone() }))?;
             if let Some(problem) =
                 super::encryption::state(&cluster).ok().and_then(|it| it.encryption.problem)
             {
                 console::note(&format!("routers may still accept the key: {problem}"));
             }
+            let revoked = format!("the key {name} ({id})");
+            enforcement::confirm(&cluster, &revoked, Some(access_revision(&cluster)?))?;
+            console::print(&format!("revoked {revoked}\n"));
         }
     }
     Ok(())
@@ -209,6 +217,21 @@ fn change(cluster: &Cluster, command: KeyCommand) -> Result<(), Failure> {
     cluster.submit(&AdminCommand::Keys(command))?;
     std::thread::sleep(PROPAGATION);
     Ok(())
+}
+
+fn access_revision(cluster: &Cluster) -> Result<u64, Failure> {
+    match cluster.ask(&AdminCommand::Access(Box::new(AccessCommand::List(u64::MAX))))? {
+        (_, AdminAnswer::Access(AccessAnswer::Page(page))) => Ok(page.revision),
+        (leader, _) => Err(unexpected(leader)),
+    }
+}
+
+/// Leaves a file that receives the standard output to its owner. A shell's `>` creates it readable by all.
+fn hide_output() -> std::io::Result<()> {
+    let output = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = output.metadata()?;
+    let mode = Permissions::from_mode(metadata.permissions().mode() & 0o700);
+    if metadata.is_file() { output.set_permissions(mode) } else { Ok(()) }
 }
 
 fn list(cluster: &Cluster) -> Result<Vec<KeyInfo>, Failure> {

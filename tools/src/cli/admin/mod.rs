@@ -24,6 +24,7 @@ mod can_stop;
 mod cluster_changes;
 mod drain;
 mod encryption;
+mod enforcement;
 mod groups;
 pub(super) mod heat;
 mod id;
@@ -63,7 +64,7 @@ pub(crate) const GROUPS: &Groups = &[
     ("Tables and regions", &["table", "split", "rebuild-index", "regions"]),
     ("Zones far apart", &["leading-zones", "lease"]),
     ("Security", &["keys", "policies", "roles", "issuers", "rights", "end-plain-text"]),
-    ("After a loss", &["recover", "replace-transactions"]),
+    ("After a loss", &["serve-alone", "recover", "replace-transactions"]),
 ];
 
 const EXAMPLES: &str = "Examples:
@@ -338,6 +339,7 @@ enum Command {
         index: Option<String>,
     },
     Recover(recover::Args),
+    ServeAlone(enforcement::Args),
     ReplaceTransactions(replace_transactions::Args),
     /// Split a partition in two, so that different shards can lead the halves
     #[command(after_help = SPLIT_EXAMPLES)]
@@ -407,6 +409,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             let (node, table) = connection.node_and_table(table)?;
             rebuild_index::run(node, table, index.as_deref())
         }
+        Command::ServeAlone(args) => enforcement::serve_alone(args),
         Command::Recover(args) => recover::run(args, connection),
         Command::ReplaceTransactions(args) => replace_transactions::run(args, connection),
         Command::Split { contact, table, at } => {

@@ -1,20 +1,21 @@
-//! `admin rights`: restricts and revokes certificates.
+//! `admin rights`: grants rights to certificates, and revokes certificates.
 
 use std::path::Path;
 
 use forebay_dynamodb::auth::Rights;
 use forebay_net::admin::{AdminAnswer, AdminCommand};
-use forebay_net::rights::{Limit, RightsCommand, check_name};
-use forebay_net::tls;
+use forebay_net::rights::{Limit, OPERATORS_CLIENT, RightsCommand, check_name};
+use forebay_net::tls::{self, Role};
 use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
+use super::enforcement;
 use super::keys::{PROPAGATION, pattern};
 use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
-  forebay admin rights restrict client.shop --read 'shop-*' --write 'shop-*'
+  forebay admin rights grant client.shop --read 'shop-*' --write 'shop-*'
   forebay admin rights revoke certificates/shop.pem --yes
   forebay admin rights list
 
@@ -31,10 +32,10 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Replace a client certificate's rights, also on its open connections
-    #[command(after_help = EXAMPLES)]
+    /// Give a client certificate these rights instead of its present ones, also on its open connections
+    #[command(after_help = EXAMPLES, alias = "restrict")]
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
-    Restrict {
+    Grant {
         /// The certificate's name or file
         #[arg(value_parser = name)]
         certificate: String,
@@ -48,13 +49,14 @@ enum Command {
         #[arg(long, value_name = "PATTERN", group = "rights", value_delimiter = ',', value_parser = pattern)]
         admin: Vec<String>,
     },
-    /// Give a restricted certificate all rights for all tables again
+    /// Grant a client certificate all rights for all tables
     Unrestrict {
         /// The certificate's name or file
         #[arg(value_parser = name)]
         certificate: String,
     },
-    /// Revoke a client's, operator's or region's certificate permanently, and close its connections
+    /// Revoke a client's, operator's or region's certificate permanently; fails unless every node confirms that within
+    /// ten seconds
     Revoke {
         /// The certificate's name or file
         #[arg(value_parser = name)]
@@ -63,7 +65,7 @@ enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// List the restricted and the revoked certificates
+    /// List the certificates' rights, and the certificates that are in use with all rights and no grant
     List {
         /// Print JSON
         #[arg(long)]
@@ -102,9 +104,17 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     }
     let (name, limit) = match &args.command {
         Command::List { json } => return list(&cluster, *json),
-        Command::Restrict { certificate, read, write, admin } => {
+        Command::Grant { certificate, read, write, admin } => {
             let rights = Rights { read: read.clone(), write: write.clone(), admin: admin.clone() };
             (certificate, Some(Limit::Restricted(rights)))
+        }
+        // Without an entry in the policy, a certificate that needs a grant would have no rights.
+        Command::Unrestrict { certificate }
+            if certificate.starts_with(Role::Client.prefix())
+                && certificate != OPERATORS_CLIENT =>
+        {
+            let [read, write, admin] = [(); 3].map(|()| vec!["*".to_owned()]);
+            (certificate, Some(Limit::Restricted(Rights { read, write, admin })))
         }
         Command::Unrestrict { certificate } => (certificate, None),
         Command::Revoke { certificate, yes: true } => (certificate, Some(Limit::Revoked)),
@@ -115,31 +125,48 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
             return Err(Failure::new(Exit::NotAgreed, message));
         }
     };
-    // The cluster does not know which certificates exist, and a typing error would leave one with all rights.
+    // The cluster does not know which certificates exist, and a typing error would leave the real one as it is.
     if let Some(directory) = connection.certificates().filter(|it| !has_certificate(it, name)) {
         let directory = directory.display();
         console::note(&format!(
             "{directory} has no certificate named {name}; check the name with `forebay certs {directory} --list`"
         ));
     }
-    let result = line(name, limit.as_ref());
+    let (result, is_revoked) = (line(name, limit.as_ref()), limit == Some(Limit::Revoked));
     cluster.ask(&AdminCommand::Rights(RightsCommand::Set { name: name.clone(), limit }))?;
-    std::thread::sleep(PROPAGATION);
+    match is_revoked {
+        true => enforcement::confirm(&cluster, name, None)?,
+        false => std::thread::sleep(PROPAGATION),
+    }
     console::print(&result);
     Ok(())
 }
 
 fn list(cluster: &Cluster, json: bool) -> Result<(), Failure> {
-    let limits = match cluster.ask(&AdminCommand::Rights(RightsCommand::List))? {
-        (_, AdminAnswer::Rights(policy)) => policy.certificates,
+    let (leader, limits) = match cluster.ask(&AdminCommand::Rights(RightsCommand::List))? {
+        (leader, AdminAnswer::Rights(policy)) => (leader, policy.certificates),
         (leader, _) => return Err(unexpected(leader)),
     };
-    console::print(&match json {
-        true => serde_json::to_string_pretty(&limits).expect("plain data serializes") + "\n",
-        false => {
-            let lines = limits.iter().map(|(name, limit)| line(name, Some(limit)));
-            lines.chain([line("any other certificate", None)]).collect()
+    let mut in_use = enforcement::unrestricted(leader)?;
+    in_use.retain(|name, _| !limits.contains_key(name));
+    if json {
+        let mut all = serde_json::json!(limits);
+        for (name, idle_seconds) in in_use {
+            all[name] = serde_json::json!({ "unrestricted": { "idle_seconds": idle_seconds } });
         }
-    });
+        console::print(&format!("{all:#}\n"));
+        return Ok(());
+    }
+    let mut text = String::from_iter(limits.iter().map(|(name, limit)| line(name, Some(limit))));
+    for (name, idle_seconds) in in_use {
+        let advice = match name.as_str() {
+            OPERATORS_CLIENT => "it is for operators only",
+            _ => "grant it only the rights that it needs",
+        };
+        text += &format!("{name}: unrestricted, last used {idle_seconds} s ago; {advice}\n");
+    }
+    console::print(&format!(
+        "{text}any other client certificate: no rights if `forebay certs DIR --list` marks it, otherwise all\n"
+    ));
     Ok(())
 }

@@ -455,6 +455,15 @@ const ALERTS: &[Alert] = &[
         "has a client whose certificate expires within two weeks. Renew the one in the label `name`.",
     ),
     soon(
+        "ForebayUnrestrictedCertificate",
+        "1h",
+        // Operators use client.client now and then, whereas an application keeps using it.
+        "forebay_tls_unrestricted_certificate_idle_seconds{name!=\"client.client\"} \
+         or forebay_tls_unrestricted_certificate_idle_seconds < 300",
+        "serves the certificate in the label `name`, which may read and delete every table. Limit it with \
+         `forebay admin rights grant`. If it is client.client, give the application a certificate of its own.",
+    ),
+    soon(
         "ForebayRegionCertificateEnds",
         "1h",
         "forebay_indexer_region_certificate_ends_unix_seconds - time() < 14 * 86400",

@@ -370,7 +370,7 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
     text + &format!(
         "forebay admin init {}{} {tls}\n\
          # Applications may use the tables app-*; change the patterns to suit. Only the operator creates tables.\n\
-         forebay admin rights restrict client.{APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls}\n\
+         forebay admin rights grant client.{APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls}\n\
          forebay admin keys create {APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls} \
          > {out}/{CLIENT}/aws.env\n\
          # After `. {out}/{ENVIRONMENT}`, commands need neither --node nor --certificates.\n\
@@ -458,6 +458,7 @@ mod tests {
         }
         ClientTls::in_directory(&out.join(CLIENT)).unwrap();
         assert_eq!(tls::full_name(&out.join("client/client.pem")).unwrap().unwrap(), "client.app");
+        assert!(certs::needs_grant(&out.join("client/client.pem")));
         ClientTls::operator_in_directory(&out.join(OPERATOR)).unwrap();
         let environment = fs::read_to_string(out.join(ENVIRONMENT)).unwrap();
         let nodes = "FOREBAY_NODE='10.0.0.1:4700,[fd00::2]:4700,db-3.example.com:4700'\n";

@@ -56,6 +56,10 @@ enum Command {
         /// Add a new key to the existing file
         #[arg(long)]
         rotate: bool,
+        /// Keep reading the unencrypted objects of an existing archive; whoever can write to its store can then forge
+        /// objects
+        #[arg(long, conflicts_with = "rotate")]
+        accept_unencrypted: bool,
     },
     /// A Prometheus configuration that scrapes these servers
     Prometheus {
@@ -86,7 +90,9 @@ pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure
         Command::Cluster(args) => console::print(&cluster::write(args)?),
         Command::Node(args) => console::print(&node::write(args)?),
         Command::DropIn(args) => console::print(&drop_in::write(args)?),
-        Command::Key { file, rotate } => console::print(&key(file, *rotate)?),
+        Command::Key { file, rotate, accept_unencrypted } => {
+            console::print(&key(file, *rotate, *accept_unencrypted)?)
+        }
         Command::Prometheus { targets } => console::print(&alerts::prometheus(targets)),
         Command::Alerts => console::print(&alerts::rules()),
         Command::Dashboard => console::print(&dashboard::json()),
@@ -100,8 +106,14 @@ pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure
     Ok(())
 }
 
-fn key(file: &Path, rotates: bool) -> Result<String, Failure> {
-    if rotates { key_file::rotate(file) } else { key_file::create(file, true) }?;
+fn key(file: &Path, rotates: bool, accepts_unencrypted: bool) -> Result<String, Failure> {
+    if rotates { key_file::rotate(file) } else { key_file::create(file, accepts_unencrypted) }?;
+    if !rotates && !accepts_unencrypted {
+        console::note(
+            "this file makes unencrypted objects unreadable. If the cluster has an archive already, add the line \
+             `accept-unencrypted`, and remove it once you have moved the archive to a new URL",
+        );
+    }
     let id = key_file::read(file)?.ids().pop().expect("a key file has a key");
     Ok(format!(
         "Wrote the cluster key {id} to {}.\n{}\n\

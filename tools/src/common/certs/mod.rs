@@ -5,7 +5,8 @@
 //! | `authority.pem` | | every node and client |
 //! | `authority.key` | | no server; it signs new certificates |
 //! | `NAME.pem`, `NAME.key` | `node.NAME` | that node |
-//! | `client.pem`, `client.key` | `client.client` | clients |
+//! | `client.pem`, `client.key` | `client.client` | operators, for tables and items |
+//! | `NAME.pem`, `NAME.key` of `--client` | `client.NAME`, and the mark that it needs a grant | that application |
 //! | `operator.pem`, `operator.key` | `operator.operator` | operators |
 //! | `region.NAME.pem`, `region.NAME.key` | `region.NAME` | the operator of that other region |
 //!
@@ -21,7 +22,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use forebay_net::tls::{self, Role};
+use forebay_net::rights::OPERATORS_CLIENT;
+use forebay_net::tls::{self, NEEDS_GRANT, Role};
 use forebay_server::exit::{Exit, Failure};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose};
 
@@ -167,8 +169,13 @@ pub(crate) fn make_for(
             continue;
         }
         let full = format!("{}{name}", role.map_or("", Role::prefix));
-        let hosts =
-            if hosts.is_empty() { tls::hosts(&path).unwrap_or_default() } else { hosts.clone() };
+        let is_application = *role == Some(Role::Client) && full != OPERATORS_CLIENT;
+        let hosts = match tls::full_name(&path) {
+            _ if !hosts.is_empty() => hosts.clone(),
+            // A renewal keeps the mark, or its absence.
+            Ok(Some(old)) if old == full => tls::hosts(&path)?,
+            _ => Vec::from_iter(is_application.then(|| NEEDS_GRANT.to_owned())),
+        };
         // The role's name comes first: peers take the first that begins with `node.`.
         let names = [vec![full.clone()], hosts].concat();
         let mut params = CertificateParams::new(names).map_err(|error| failed(&path, error))?;
@@ -197,6 +204,11 @@ pub(crate) fn make_for(
         made.push(path);
     }
     Ok(made)
+}
+
+/// Whether the certificate in this file has no rights until an operator grants some.
+pub(crate) fn needs_grant(path: &Path) -> bool {
+    tls::hosts(path).is_ok_and(|names| names.iter().any(|it| it == NEEDS_GRANT))
 }
 
 fn valid_for(params: &mut CertificateParams, days: u64) {
@@ -312,6 +324,24 @@ mod tests {
         for bad in ["", "10.0.0", "10.0.0.1:4700", "a,b", "../a", "-o", "root@a"] {
             assert!(host(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_new_client_name_needs_a_grant_and_a_renewal_changes_no_rights() {
+        let dir = tempfile::tempdir().unwrap();
+        let marks = || {
+            ["shop", "earlier", "client"]
+                .map(|it| needs_grant(&dir.path().join(format!("{it}.pem"))))
+        };
+        let mut all =
+            [client_name("shop"), client_name("earlier"), holder("client")].map(Result::unwrap);
+        // A certificate with a host gets no mark, like those of earlier releases.
+        all[1].hosts = names(&["example.com"]);
+        make_for(dir.path(), &all, 30, false).unwrap();
+        assert_eq!(marks(), [true, false, false]);
+        all[1].hosts.clear();
+        make_for(dir.path(), &all, 30, true).unwrap();
+        assert_eq!(marks(), [true, false, false]);
     }
 
     #[test]

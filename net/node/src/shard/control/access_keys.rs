@@ -18,6 +18,7 @@ impl System {
         let Some(lead) = self.leader_mut().filter(|it| !it.context.has_writes()) else { return };
         let request = lead.context.audit.request.take();
         access::settle(lead, groups.now);
+        lead.credentials.repeat_revocations(&mut lead.context, &requests.policy, groups.now);
         self.propose_writes(groups, requests);
         self.leader_mut()
             .into_iter()
@@ -51,7 +52,7 @@ impl System {
     ) -> Result<Outcome, Refusal> {
         once_chosen!(self.serve(groups, requests));
         self.settle_access(groups, requests);
-        let now = groups.now;
+        let (now, policy) = (groups.now, requests.policy.clone());
         let lead = once_chosen!(self.serve(groups, requests));
         // A standalone node may send no reports. A change's audit record must not bind to this write.
         if matches!(command, KeyCommand::Fetch { .. }) {
@@ -63,6 +64,7 @@ impl System {
                 accepted(lead.credentials.create_key(&mut lead.context, &lead.archiving, *key, now))
             }
             KeyCommand::Revoke { id } => {
+                lead.credentials.remember_revocation(&mut lead.context, &policy, &id, now);
                 accepted(lead.credentials.revoke_key(&mut lead.context, &id, now))
             }
             KeyCommand::SetRetryIds { id, retry_ids } => {

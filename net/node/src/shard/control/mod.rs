@@ -15,6 +15,7 @@
 //! | [`restores`] | tables that are being restored; relays the DynamoDB API's backup calls |
 //! | [`closed_tables`] | keeps such tables closed on this shard |
 //! | [`rights`], [`audit`] | distributes the rights of certificates; records changes and denials |
+//! | [`contact`] | refuses applications while the shard is cut off from its cluster |
 //! | [`identity`] | shows the cluster to clients; learns of its successor |
 //! | [`routes`] | publishes routes to MemDS servers |
 //! | [`admin`], [`access_keys`], [`archive`], [`regions`] | admin commands |
@@ -38,6 +39,7 @@ pub(super) mod audit;
 mod catalog;
 mod certificates;
 mod closed_tables;
+mod contact;
 pub(super) mod identity;
 mod moves;
 pub(super) mod nodes;
@@ -102,6 +104,10 @@ pub(super) struct Control {
     identity: identity::NodeIdentity,
     ask_closed_at: Nanos,
     ask_policy_at: Nanos,
+    /// A command waits for this shard to get a newer policy.
+    is_policy_awaited: bool,
+    publish_unrestricted_at: Nanos,
+    pub(super) contact: contact::Contact,
     pub(super) node_list: NodeList,
     orders: TableOrders,
     /// Messages for other shards of the node.
@@ -229,9 +235,10 @@ impl Control {
                 (StepKind::Audit, TableId(id), json)
             }
             ShardMessage::Audited(id) => (StepKind::Audited, TableId(id), Vec::new()),
-            ShardMessage::AskPolicy { revision, .. } => {
-                (StepKind::AskPolicy, TableId(revision), Vec::new())
+            ShardMessage::AskPolicy { revision, seeks_leader, .. } => {
+                (StepKind::AskPolicy, TableId(revision), Vec::from_iter(seeks_leader.then_some(1)))
             }
+            ShardMessage::LeadsSystem => (StepKind::Policy, TableId(0), Vec::new()),
             ShardMessage::Policy(policy) => (StepKind::Policy, TableId(0), policy.to_json()),
             ShardMessage::Topology { .. }
             | ShardMessage::AcceptTime
@@ -292,7 +299,11 @@ impl Control {
                 ShardMessage::Audit { id: table.0, records, from }
             }
             StepKind::Audited => ShardMessage::Audited(table.0),
-            StepKind::AskPolicy => ShardMessage::AskPolicy { revision: table.0, from },
+            StepKind::AskPolicy => {
+                let seeks_leader = !description.is_empty();
+                ShardMessage::AskPolicy { revision: table.0, seeks_leader, from }
+            }
+            StepKind::Policy if description.is_empty() => ShardMessage::LeadsSystem,
             StepKind::Policy => {
                 let Ok(policy) = Policy::from_json(description) else { return };
                 ShardMessage::Policy(Arc::new(policy))

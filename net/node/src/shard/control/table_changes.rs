@@ -198,12 +198,16 @@ impl Control {
                 }
             }
             ShardMessage::Audited(id) => requests.recorder.confirm(id),
-            ShardMessage::AskPolicy { revision, from } => {
+            ShardMessage::AskPolicy { revision, seeks_leader, from } => {
                 if revision < requests.policy.revision {
                     let message = ShardMessage::Policy(requests.policy.clone());
                     self.post(groups, requests, from, message, now);
                 }
+                if seeks_leader && self.holds_system_lease(groups) {
+                    self.post(groups, requests, from, ShardMessage::LeadsSystem, now);
+                }
             }
+            ShardMessage::LeadsSystem => self.contact.leader_at = Some(now),
             ShardMessage::Policy(policy) => self.adopt_policy(groups, requests, &policy),
             ShardMessage::Topology { topology, bootstrap } => {
                 let before = identity::reply(groups).affiliation;

@@ -1,4 +1,4 @@
-//! Checks the requests of regions, of restricted certificates, and those that a router has [tagged](crate::rights).
+//! Checks the requests of regions, of restricted or marked certificates, and those that a router has [tagged](crate::rights).
 //! Other requests do not come here. The handlers check what only operators and nodes may do.
 
 use forebay_core::derived;
@@ -10,14 +10,18 @@ use forebay_core::message::{
     ErrorCode, Kind, Tag,
 };
 use forebay_core::transaction::HOME_TABLE;
+use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{Right, Rights};
+use forebay_wire::tls::Role;
 
 use super::dispatch::message;
-use super::regions;
+use super::{Requests, regions};
 use crate::audit::{Record, Verdict};
 use crate::cluster::NotStored;
+use crate::machine::ConnId;
 use crate::refusal::Refusal;
-use crate::rights::{Limit, REVOKED};
+use crate::rights::{self, Limit, OPERATORS_CLIENT, REVOKED};
+use crate::shard::groups::Groups;
 use crate::shard::{Caller, Shard};
 
 /// A refusal, and the table that it is about, or an empty name.
@@ -77,6 +81,15 @@ fn check_step(rights: &Rights, table: &str, step: &ArchivedStep) -> Result<(), S
     })
 }
 
+impl Requests {
+    /// Whether any client of this router may need a grant. A router of release 0.5.0 does not pass the mark on. Until
+    /// the upgrade is finished, such a client could as well connect to a node of that release.
+    pub(in crate::shard) fn distrusts_router(&self, groups: &Groups, conn: ConnId) -> bool {
+        self.connections.omits_marks(conn)
+            && groups.cluster().is_none_or(|it| it.version() >= ClusterVersion::V18)
+    }
+}
+
 impl Shard {
     /// Returns false if it has rejected the request.
     #[inline(never)]
@@ -115,11 +128,28 @@ impl Shard {
             return Ok(regions::authorize(&self.groups, region, caller.kind, payload)?);
         }
         let policy = self.requests.policy.clone();
-        match policy.limit(tag.map_or(connections.identity(caller.conn), Tag::identity)) {
-            None => Ok(()),
-            Some(Limit::Revoked) => denied(REVOKED),
-            Some(Limit::Restricted(rights)) => self.check_rights(rights, caller, payload),
+        let identity = tag.map_or(connections.identity(caller.conn), Tag::identity);
+        match policy.limit(identity) {
+            Some(Limit::Revoked) => return denied(REVOKED),
+            Some(Limit::Restricted(rights)) => return self.check_rights(rights, caller, payload),
+            None if caller.kind == Kind::DescribeNode => return Ok(()),
+            None if !identity.starts_with(Role::Client.prefix()) => return Ok(()),
+            None => {}
         }
+        let problem = if tag.map_or(connections.needs_grant(caller.conn), rights::has_mark) {
+            "has no rights yet"
+        } else if identity != OPERATORS_CLIENT
+            && self.requests.distrusts_router(&self.groups, caller.conn)
+        {
+            "has no grant, which it needs until this router of release 0.5.0 is upgraded"
+        } else {
+            tag.into_iter().for_each(|it| self.requests.note_unrestricted(it.identity()));
+            return Ok(());
+        };
+        let words = format!(
+            "the certificate {problem}; an operator can run `forebay admin rights grant {identity} --read PATTERN`"
+        );
+        Err(Refusal::new(ErrorCode::AccessDenied, words).into())
     }
 
     fn check_rights(

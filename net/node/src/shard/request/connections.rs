@@ -17,11 +17,12 @@ use std::ops::{Deref, DerefMut};
 use forebay_core::admission::Units;
 use forebay_core::message::{Envelope, ErrorCode, ErrorDetail, ErrorReply, Message, Tag};
 use forebay_core::time::Nanos;
+use forebay_wire::guard;
 use forebay_wire::tls::{REGION_PREFIX, Role};
 
 use crate::audit::{ANONYMOUS, Sender};
 use crate::clients::{Clients, Kept};
-use crate::frame::{self, FrameSerializer, Inbox, SIGN_OF_LIFE, Template};
+use crate::frame::{self, Frame, FrameSerializer, Inbox, SIGN_OF_LIFE, Template};
 use crate::machine::ConnId;
 use crate::shard::Caller;
 use crate::shard::admission::error_pacing::Pacing;
@@ -50,9 +51,11 @@ pub(in crate::shard) struct Connection {
     region: Option<Box<str>>,
     /// None in plain text.
     sender: Option<Box<Sender>>,
-    /// The certificate is a region's, or the policy names it.
+    /// The certificate is a region's or needs a grant, or the policy names it.
     is_limited: bool,
     is_router: bool,
+    /// The router's tags do not say which certificates need a grant.
+    omits_marks: bool,
     /// Clients' writes that wait for space.
     stalled: u32,
     /// The last table that a request named, and whether an earlier one named another.
@@ -140,19 +143,25 @@ impl Connections {
             _ if shown.operates => Role::Operator.prefix(),
             _ => Role::Client.prefix(),
         };
-        connection.sender =
-            Some(Box::new(Sender::new([prefix, shown.name].concat(), shown.source)));
+        let needs_grant = shown.needs_grant && prefix == Role::Client.prefix();
+        let sender = Sender::new([prefix, shown.name].concat(), shown.source);
+        connection.sender = Some(Box::new(Sender { needs_grant, ..sender }));
     }
 
     pub(in crate::shard) fn set_limited(&mut self, conn: ConnId, is_in_policy: bool) {
+        let needs_grant = self.needs_grant(conn);
         if let Some(connection) = self.clients.kept_mut(conn) {
-            connection.is_limited = is_in_policy || connection.region.is_some();
+            connection.is_limited = is_in_policy || needs_grant || connection.region.is_some();
         }
     }
 
     #[inline]
     pub(super) fn is_limited(&self, conn: ConnId) -> bool {
         self.clients.kept(conn).is_some_and(|connection| connection.is_limited)
+    }
+
+    pub(in crate::shard) fn needs_grant(&self, conn: ConnId) -> bool {
+        self.clients.kept(conn).and_then(|it| it.sender.as_deref()).is_some_and(|it| it.needs_grant)
     }
 
     pub(in crate::shard) fn identity(&self, conn: ConnId) -> &str {
@@ -167,7 +176,7 @@ impl Connections {
         let Some(tag) = tag.filter(|_| self.is_node(conn)) else { return own };
         Sender {
             router: Some(own.identity),
-            ..Sender::new(tag.identity(), tag.source().parse().ok())
+            ..Sender::new(tag.identity(), crate::rights::source(tag))
         }
     }
 
@@ -254,12 +263,20 @@ impl Connections {
         })
     }
 
-    pub(super) fn set_router(&mut self, conn: ConnId, is_router: bool) {
-        self.clients.kept_mut(conn).into_iter().for_each(|it| it.is_router = is_router);
+    /// Records whether the client's handshake is a router's.
+    pub(super) fn set_router(&mut self, conn: ConnId, handshake: &Frame<'_>) {
+        if let Some(connection) = self.clients.kept_mut(conn) {
+            connection.is_router = guard::is_from_router(handshake);
+            connection.omits_marks = connection.is_router && !guard::reports_marks(handshake);
+        }
+    }
+
+    pub(super) fn omits_marks(&self, conn: ConnId) -> bool {
+        self.clients.kept(conn).is_some_and(|connection| connection.omits_marks)
     }
 
     #[inline]
-    pub(super) fn is_router(&self, conn: ConnId) -> bool {
+    pub(in crate::shard) fn is_router(&self, conn: ConnId) -> bool {
         self.clients.kept(conn).is_some_and(|connection| connection.is_router)
     }
 

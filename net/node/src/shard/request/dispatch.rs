@@ -294,6 +294,11 @@ impl Shard {
         {
             return;
         }
+        if now >= self.control.contact.serves_until
+            && let Some(refusal) = self.refuse_if_cut_off(caller, tag, frame.payload)
+        {
+            return self.requests.refuse(caller, &refusal);
+        }
         if let Err(refusal) = self.admit(kind) {
             return self.requests.refuse(caller, &refusal);
         }
@@ -353,7 +358,7 @@ impl Shard {
         requests.connections.identify(caller.conn, &identity::reply(groups));
         // A router repeats the handshake to probe its network path. Those repetitions are not counted as requests.
         if !requests.connections.is_router(caller.conn) {
-            requests.connections.set_router(caller.conn, guard::is_from_router(frame));
+            requests.connections.set_router(caller.conn, frame);
             requests.count_request(caller.kind);
             requests.answered(caller);
         }

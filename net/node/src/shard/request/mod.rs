@@ -21,6 +21,7 @@ pub(super) mod regions;
 mod resume;
 pub(super) mod waiting;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest, TransactReply};
@@ -55,6 +56,8 @@ pub(super) struct Requests {
     pub(super) waiting: Waiting,
     pub(super) controller: Controller<Queued>,
     pub(super) policy: Arc<Policy>,
+    /// When each client certificate with all rights and no grant was last seen.
+    pub(super) unrestricted: BTreeMap<String, Nanos>,
     pub(super) recorder: Recorder,
     leased: Vec<leased::Leased>,
     /// The reply to a write that returns nothing.
@@ -76,6 +79,7 @@ impl Requests {
             waiting,
             controller,
             policy,
+            unrestricted: BTreeMap::new(),
             recorder,
             leased: Vec::new(),
             written,

@@ -1,5 +1,7 @@
 //! A router thread's access keys and policies for the DynamoDB API, which it polls from two MemDS servers.
 
+use std::sync::atomic::Ordering;
+
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::Verifier;
 use forebay_dynamodb::http::{Request, Response};
@@ -42,6 +44,11 @@ impl Access {
 
     pub(in crate::router) fn has_keys(&self) -> bool {
         self.cache.has_list()
+    }
+
+    /// How long ago the system group's leader last confirmed the keys. None without keys.
+    pub(in crate::router) fn age_nanos(&self, now: Nanos) -> Option<u64> {
+        self.cache.age_nanos(now)
     }
 
     /// Verifies a request's signature, and creates the `Call` that executes the request. `Err` holds an HTTP response
@@ -105,6 +112,8 @@ impl Router {
         }
         let Some(answer) = answer else { return };
         let (update, is_paging) = access.cache.update(answer, asked_at, self.now);
+        let revision = access.cache.revision().unwrap_or(u64::MAX);
+        self.context.metrics.access_revision.store(revision, Ordering::Relaxed);
         if is_paging {
             access.poll_at = self.now;
         }

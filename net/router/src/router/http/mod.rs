@@ -393,6 +393,7 @@ impl Router {
             _ if self.http.access.as_ref().is_some_and(|access| !access.has_keys()) => {
                 Err(Response::unavailable("The router has not received the access keys yet"))
             }
+            _ if self.contact.is_cut_off => Err(Response::unavailable(super::contact::CUT_OFF)),
             Method::Get if self.context.metrics.has_been_ready.get() > 0 => {
                 return self.check_health(conn, framing);
             }

@@ -162,7 +162,8 @@ pub(super) fn signed_request() -> (&'static str, AccessKey, fn() -> u64) {
 }
 
 #[test]
-fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
+fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage_unless_the_router_is_cut_off()
+{
     let (signed, key, unix_seconds) = signed_request();
     let mut world = World::new(5, 3, 1, None);
     world.router.http.access = Some(Access::new(unix_seconds));
@@ -206,6 +207,15 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
     world.run_for(60_000 * MILLI);
     assert_eq!(statuses(&mut world), [200, 400, 200]);
     assert!((60..63).contains(&world.metrics().access_keys_age_seconds.get()));
+
+    for (are_cut_off, expected) in [(true, 503), (false, 200)] {
+        world.guard.are_cut_off = are_cut_off;
+        world.run_for(11_000 * MILLI);
+        let conn = world.connect_http();
+        world.send_http(conn, signed.as_bytes().to_vec());
+        world.run_for(1000 * MILLI);
+        assert_eq!(world.take_statuses(conn), [expected], "its shards are cut off: {are_cut_off}");
+    }
 }
 
 #[test]

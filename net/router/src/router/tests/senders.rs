@@ -8,7 +8,7 @@ use forebay_core::retry::{Absent, LeaderTerm};
 use super::*;
 use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame;
-use crate::rights::{Limit, Policy};
+use crate::rights::{Enforcement, Limit, Policy, RightsCommand};
 use crate::router::refusal::Refusal;
 
 /// What the world's nodes know of identities.
@@ -19,6 +19,8 @@ pub(super) struct Guard {
     /// The size of each lookup of a write's id. None finds its id.
     pub(super) lookups: Vec<usize>,
     policy: Policy,
+    /// They report that they refuse applications.
+    pub(super) are_cut_off: bool,
     /// Of each request that they have served: whether it had a tag.
     tagged: Vec<bool>,
     /// The ports of the shards that were reported as unreachable.
@@ -48,6 +50,17 @@ impl Guard {
             self.reported.extend(shards.iter().map(|it| it.port()));
             let running = shards.into_iter().filter(|_| self.are_running).collect();
             let answer = &serde_json::to_vec(&AdminAnswer::Running(running)).unwrap();
+            frame::append(out, frame.correlation, &AdminReply { answer });
+            return false;
+        }
+        if is_poll
+            && let Some(request) = frame.message::<ArchivedAdminRequest<'_>>()
+            && let Ok(AdminCommand::Rights(RightsCommand::Report)) =
+                serde_json::from_slice(&request.command)
+        {
+            let serves_millis = if self.are_cut_off { 0 } else { 10_000 };
+            let report = Enforcement { serves_millis, ..Enforcement::default() };
+            let answer = &AdminAnswer::Enforcement(report).to_json();
             frame::append(out, frame.correlation, &AdminReply { answer });
             return false;
         }
@@ -107,12 +120,14 @@ fn only_a_client_that_is_known_to_be_unrestricted_goes_without_tags() {
     };
     let publish = |world: &mut World, revision, limit: Option<Limit>| {
         let certificates = limit.map(|it| ("client.app".to_owned(), it)).into_iter().collect();
-        world.guard.policy = Policy { revision, certificates };
+        world.guard.policy = Policy { revision, certificates, ..Policy::default() };
     };
     publish(&mut world, 1, None);
     assert_eq!(write(&mut world, 2), [true; 4], "the policy is not known");
     world.run_for(300 * MILLI);
     assert_eq!(write(&mut world, 3), [false; 4]);
+    world.run_for(60_000 * MILLI);
+    assert_eq!(write(&mut world, 6), [true; 4], "the shards learn that it is in use");
     publish(&mut world, 2, Some(Limit::Restricted(Default::default())));
     world.run_for(1100 * MILLI);
     assert_eq!(write(&mut world, 4), [true; 4]);

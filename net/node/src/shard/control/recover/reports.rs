@@ -219,5 +219,5 @@ pub(super) fn definitions(groups: &Groups, policy: &Policy, after: TableId) -> R
             break;
         }
     }
-    RecoverAnswer::Definitions(page, kept.archive.clone(), policy.clone())
+    RecoverAnswer::Definitions(page, kept.archive.clone(), Box::new(policy.clone()))
 }
