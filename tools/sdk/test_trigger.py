@@ -241,8 +241,11 @@ class Triggers(Case):
 
     def test_a_deleted_tables_last_changes_are_delivered_and_the_trigger_ends_unless_it_returns(self):
         process = self.start("--wait-for-table", "1s")
+        process.terminate()
+        process.wait(120)
         self.put("last", 0)
         self.table.delete()
+        process = self.start("--wait-for-table", "1s")
         self.assertEqual((process.wait(120), self.function.seen, len(self.failures())), (1, {"last": [0]}, 0))
         self.assertIn("waiting up to 1 s", forebay(*self.command, self.function.url, "--wait-for-table", "1s").stderr)
         self.assertEqual(forebay(*self.command, self.function.url, "--redeliver", "--failure-table", "misspelt").returncode, 2)

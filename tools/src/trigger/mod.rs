@@ -196,10 +196,20 @@ pub(crate) fn run(args: Args) -> Result<()> {
                 .ok_or_else(|| usage(format!("table {table} has no trigger named {name}")))?;
             return redeliver::run(&store, &handler).await;
         }
-        if args.wait_for_table.is_some() {
-            succession::await_table(&endpoint, &args, &|| false).await?;
+        let (mut endpoint, mut described) = (endpoint, None);
+        // A trigger whose table was deleted meanwhile still has the last changes to deliver.
+        if let Some(arn) = succession::stream_of_deleted(&endpoint, &table).await? {
+            let store =
+                Store::open(endpoint, id.clone(), String::new(), own_tables.clone(), &args).await?;
+            described = store.definition().await?.map(|_| json!({ "LatestStreamArn": arn }));
+            endpoint = store.endpoint;
         }
-        let described = endpoint.describe(&table).await?;
+        if described.is_none() {
+            if args.wait_for_table.is_some() {
+                succession::await_table(&endpoint, &args, &|| false).await?;
+            }
+            described = endpoint.describe(&table).await?;
+        }
         let described = described.ok_or_else(|| usage(format!("{url} has no table {table}")))?;
         let (prefix, label) = latest_stream(&described, &table)?;
         let view = described["StreamSpecification"]["StreamViewType"].as_str();

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
+use serde_json::json;
 
 use super::{Args, Result, Trigger, latest_stream, session};
 use crate::api::endpoint::Endpoint;
@@ -59,6 +60,17 @@ pub(super) async fn deliver_stream(
     };
     let next = labels.into_iter().filter(|it| *it > store.stream).min();
     store.advance(&next.unwrap_or(latest)).await.map(|()| true)
+}
+
+/// The ARN of a stream that a table of this name has left, unless the table exists.
+pub(super) async fn stream_of_deleted(endpoint: &Endpoint, table: &str) -> Result<Option<String>> {
+    if endpoint.describe(table).await?.is_some() {
+        return Ok(None);
+    }
+    match endpoint.ask("ListStreams", &json!({ "TableName": table })).await {
+        Err(error) if error.is_gap() => Ok(None),
+        page => Ok(page?["Streams"][0]["StreamArn"].as_str().map(str::to_owned)),
+    }
 }
 
 /// The label of the table's latest stream, once the table exists and has one. None at a signal.
