@@ -314,7 +314,7 @@ impl SystemState {
     /// Sets the list of nodes.
     pub fn set_nodes(&mut self, topology: Arc<Topology>) {
         self.placement.set_nodes(&topology);
-        self.placement.enable_moves(self.balances);
+        self.placement.moving.enable(self.balances);
         self.context.topology = Some(topology);
         self.drains.apply(&self.context, &mut self.placement);
         self.maintenance.apply(&self.context, &mut self.placement);

@@ -44,12 +44,23 @@
 //! `absence`. The delay also applies to members on a *stalled* shard, which responds but cannot follow its leaders
 //! because its disk is full or hangs: see module `stalls`.
 //!
+//! | part | state |
+//! |---|---|
+//! | `Health` | the shards and links that have failed, and since when |
+//! | `GroupTable` | each group's latest report and spare, and each shard's counts of members and leaders |
+//! | `Agenda` | the groups that the next steps must check |
+//! | `Maintenance`, `Absences` | the nodes and members for whose return groups wait |
+//! | `Zones`, `LeadingZones`, `Failures` | lost nodes, the zones preferred for leaders, and shards unfit to lead yet |
+//! | `Moving`, `SplitTransfers` | the moves of healthy members, and leader transfers after splits |
+//!
 //! Placement keeps three invariants. First, an order to a group's leader names the log slot of the membership from
 //! which the order was derived. Second, a voter is removed only if it is dead or stalled, or if its group has four
 //! members. Third, no group is left with only log replicas, because none of those has the data.
 
 mod absence;
 mod after_split;
+mod agenda;
+mod groups;
 mod leading_zones;
 mod liveness;
 mod maintenance;
@@ -58,20 +69,22 @@ mod selection;
 mod stalls;
 mod zones;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::ids::{GroupId, ShardId, Slot, TableId};
+use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{DiskFault, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
-use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
 
 use super::balance::{Balance, ZoneRule};
 use crate::cluster::nodes::topology::{Topology, TopologyNode, node_of, peer_of};
 use after_split::SplitTransfers;
+use agenda::Agenda;
+use groups::GroupTable;
 pub(crate) use leading_zones::LeadingZones;
+use liveness::Health;
+use maintenance::Maintenance;
 use moving::Moving;
 pub use moving::UnderWay;
 
@@ -97,8 +110,6 @@ const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
 const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// The most groups in which members are being replaced at the same time. Each replacement takes a few round trips.
 const REPLACED_AT_ONCE: usize = 64;
-/// The most groups that one step of placement checks. Checking that many takes a few hundred microseconds.
-const GROUPS_A_STEP: usize = 512;
 /// The minimum interval between liveness checks of all shards.
 const CHECK_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
@@ -117,7 +128,7 @@ pub struct Spare {
 }
 
 #[derive(Clone, Debug)]
-struct Group {
+pub struct Group {
     shard: ShardId,
     /// The group's table. None for the system group.
     table: Option<TableId>,
@@ -154,58 +165,22 @@ enum Next {
     Promote(MemberId, Peer),
 }
 
-/// The placement state machine: each group's reported members, and the membership changes in progress.
+/// The placement state machine. Its parts keep what is known of shards and groups, and it derives the orders from them.
 #[derive(Debug)]
 pub struct Placement {
-    /// A shard that is unreachable for this long counts as dead.
-    dead_after_nanos: u64,
-    nodes: Vec<Node>,
-    groups: BTreeMap<GroupId, Group>,
-    /// Groups in which fewer than three members have the data. Rebalancing waits until this set is empty.
-    lacking: BTreeSet<GroupId>,
-    /// Groups whose leaders have not reported yet.
-    unreported: BTreeSet<GroupId>,
-    /// The groups that the next steps must check.
-    unchecked: BTreeSet<GroupId>,
-    next_unchecked: GroupId,
-    /// If set, all groups from this id on need checking too, in addition to `unchecked`.
-    all_from: Option<GroupId>,
-    /// The number of members on each shard, including members that are still being created.
-    load: BTreeMap<Peer, u32>,
-    /// Pairs of different shard numbers, the lower one first. A shard number is a shard's index within its node. A pair
-    /// is listed if some group has had members on shards with both numbers at the same time. The liveness check needs
-    /// only the links between shards that can share a group. So it skips two shards unless their numbers are equal, or
-    /// form a listed pair.
-    shard_pairs: BTreeSet<(ShardId, ShardId)>,
-    /// Groups that have a *spare*: a new member that is being created, and that the group has not added yet.
-    with_spare: BTreeSet<GroupId>,
+    pub health: Health,
+    pub groups: GroupTable,
+    agenda: Agenda,
+    pub maintenance: Maintenance,
     /// For each shard that is receiving a group's data for a new replica, the id of that group. A shard receives the
     /// data of one group at a time.
     filling: BTreeMap<Peer, GroupId>,
-    /// The shards that respond, and whose disks do not hang. A shard with a full disk is included, because its replicas
-    /// can still be moved away.
-    responsive: BTreeSet<Peer>,
-    dead: BTreeSet<Peer>,
-    /// The *stalled* shards, which respond but cannot follow their leaders because their disks are full or hang. The
-    /// value is true if the shard has been stalled for so long (`dead_after_nanos`) that its members are to be
-    /// replaced.
-    stalled: BTreeMap<Peer, bool>,
-    /// The broken links between shards, as (from, to), each with the time at which it broke.
-    cuts: BTreeMap<(Peer, Peer), Nanos>,
-    /// The links, as (from, to), that have been broken for at least the timeout after which members are replaced
-    /// (`dead_after_nanos`).
-    apart: BTreeSet<(Peer, Peer)>,
-    /// The time of the last liveness check.
-    checked_at: Option<Nanos>,
+    /// The shards that have declined a new member of a group, each with the time until which the group avoids it.
     occupied: Vec<(GroupId, Peer, Nanos)>,
-    /// The number of groups that each shard leads, according to the reports.
-    leads: BTreeMap<Peer, u32>,
-    /// The end of each node's maintenance, by node index.
-    maintenance: BTreeMap<usize, Nanos>,
     pub absences: absence::Absences,
-    split_transfers: SplitTransfers,
+    pub(crate) split_transfers: SplitTransfers,
     pub balance: Balance,
-    moving: Moving,
+    pub moving: Moving,
     zones: zones::Zones,
     leading_zones: LeadingZones,
     failures: leading_zones::Failures,
@@ -245,18 +220,6 @@ pub fn successor(
     others.filter(able).copied().filter(reaches_all)
 }
 
-/// Adjusts a shard's count of members.
-fn add(load: &mut BTreeMap<Peer, u32>, peer: Peer, by: i32) {
-    let members = load.entry(peer).or_default();
-    *members = members.checked_add_signed(by).expect("every member was counted");
-}
-
-/// Adds `by` to the count in `load` of each shard that holds a member of the group. A new member that the group has not
-/// added yet (its *spare*) is not counted.
-fn count(load: &mut BTreeMap<Peer, u32>, group: &Group, by: i32) {
-    group.holders().for_each(|peer| add(load, peer, by));
-}
-
 impl Group {
     /// The shards that hold the group's members.
     fn holders(&self) -> impl Iterator<Item = Peer> {
@@ -271,27 +234,12 @@ impl Placement {
     #[must_use]
     pub fn new(dead_after_nanos: u64) -> Placement {
         Placement {
-            dead_after_nanos,
-            nodes: Vec::new(),
-            groups: BTreeMap::new(),
-            lacking: BTreeSet::new(),
-            unreported: BTreeSet::new(),
-            unchecked: BTreeSet::new(),
-            next_unchecked: GroupId(0),
-            all_from: None,
-            load: BTreeMap::new(),
-            shard_pairs: BTreeSet::new(),
-            with_spare: BTreeSet::new(),
+            health: Health::new(dead_after_nanos),
+            groups: GroupTable::default(),
+            agenda: Agenda::default(),
             filling: BTreeMap::new(),
-            responsive: BTreeSet::new(),
-            dead: BTreeSet::new(),
-            stalled: BTreeMap::new(),
-            cuts: BTreeMap::new(),
-            apart: BTreeSet::new(),
-            checked_at: None,
             occupied: Vec::new(),
-            leads: BTreeMap::new(),
-            maintenance: BTreeMap::new(),
+            maintenance: Maintenance::default(),
             absences: absence::Absences::default(),
             split_transfers: SplitTransfers::default(),
             balance: Balance::default(),
@@ -305,17 +253,18 @@ impl Placement {
     /// Applies a new node list, and schedules a check of all groups.
     pub fn set_nodes(&mut self, topology: &Topology) {
         let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
-        self.nodes = topology.nodes.iter().map(node).collect();
+        self.health.nodes = topology.nodes.iter().map(node).collect();
         self.balance.set_nodes(topology.nodes.iter().map(|it| (Az(it.az), it.kept_shards())));
-        self.set_zones(topology);
-        self.all_from = Some(GroupId(0));
+        self.zones.spreads = topology.spreads_over_zones();
+        self.apply_zone_facts();
+        self.agenda.add_all();
         self.moving.changed_at = None;
     }
 
     /// Sets the nodes that are being drained, by their indexes in the list.
     pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
         self.balance.set_drains(places);
-        self.all_from = Some(GroupId(0));
+        self.agenda.add_all();
     }
 
     /// Starts to track a group whose members are on the shards `peers`. Returns false if the group was already tracked.
@@ -325,26 +274,18 @@ impl Placement {
         shard: ShardId,
         peers: impl Iterator<Item = Peer>,
     ) -> bool {
-        let Entry::Vacant(place) = self.groups.entry(group) else { return false };
-        let (peers, report, spare, leaves) = (peers.collect(), None, None, None);
-        let new = Group { shard, table: None, peers, report, spare, leaves, retry_at: Nanos(0) };
-        count(&mut self.load, place.insert(new), 1);
-        self.unreported.insert(group);
+        if !self.groups.insert(group, shard, peers) {
+            return false;
+        }
         self.settle(group);
         true
     }
 
-    /// Removes a deleted group.
+    /// Removes a deleted group from every part.
     pub fn forget(&mut self, group: GroupId) {
         self.set_spare(group, None);
-        if let Some(known) = self.groups.remove(&group) {
-            count(&mut self.load, &known, -1);
-            let led = known.report.map(|(leader, _)| leader);
-            led.into_iter().for_each(|leader| self.uncount_leader(leader));
-        }
-        self.unchecked.remove(&group);
-        self.lacking.remove(&group);
-        self.unreported.remove(&group);
+        self.groups.remove(group);
+        self.agenda.remove(group);
         self.filling.retain(|_, filled| *filled != group);
         self.balance.forget(group);
         self.moving.forget(group);
@@ -353,109 +294,38 @@ impl Placement {
     }
 
     fn set_spare(&mut self, id: GroupId, spare: Option<Spare>) {
-        let Some(group) = self.groups.get_mut(&id).filter(|group| group.spare != spare) else {
-            return;
-        };
-        for (spare, by) in [(group.spare, -1), (spare, 1)] {
-            if let Some(spare) = spare {
-                add(&mut self.load, spare.peer, by);
-            }
+        if self.groups.set_spare(id, spare) {
+            self.settle(id);
         }
-        group.spare = spare;
-        if spare.is_some() {
-            self.with_spare.insert(id)
-        } else {
-            self.with_spare.remove(&id)
-        };
-        self.settle(id);
     }
 
     /// Frees the memory of up to `count` groups, so that a large `Placement` can be dropped over several turns of the
     /// event loop. Returns whether more groups remain.
     pub fn free_some(&mut self, count: usize) -> bool {
-        (0..count).for_each(|_| _ = (self.groups.pop_last(), self.unchecked.pop_last()));
-        self.balance.free_some(count) || !(self.groups.is_empty() && self.unchecked.is_empty())
-    }
-
-    /// The newest report about the group.
-    #[must_use]
-    pub fn report(&self, group: GroupId) -> Option<&GroupReport> {
-        self.groups.get(&group)?.report.as_ref().map(|(_, report)| report)
-    }
-
-    /// The group's leader, according to the latest report.
-    #[must_use]
-    pub fn leader(&self, group: GroupId) -> Option<Peer> {
-        self.groups.get(&group)?.report.as_ref().map(|(leader, _)| *leader)
-    }
-
-    /// The groups that have, or may have, a member on the node with the index `place`. The flag is true if the group is
-    /// known to have a member on that node, including one that is still being created. The flag is false if the group
-    /// only may have one, because the group's leader has not reported yet or is changing the membership.
-    pub(crate) fn held_by(&self, place: usize) -> impl Iterator<Item = (GroupId, bool)> {
-        let held = move |(id, group): (&GroupId, &Group)| {
-            let here = |peer: Peer| node_of(peer) == place;
-            let has_spare = group.spare.is_some_and(|spare| here(spare.peer));
-            let Some((_, report)) = &group.report else { return Some((*id, false)) };
-            let has_member = report.at.configuration.members().iter().any(|m| here(m.peer));
-            match has_member || has_spare {
-                true => Some((*id, true)),
-                false => report.marks.is_changing().then_some((*id, false)),
-            }
-        };
-        self.groups.iter().filter_map(held)
-    }
-
-    /// Whether the partition has too few live voters for a quorum. A voter counts as live unless its shard is dead. A
-    /// shard that has been silent for less than `dead_after_nanos` is not dead yet.
-    pub(crate) fn lacks_quorum(&self, partition: &PartitionRecord) -> bool {
-        let configuration = &partition.members.configuration;
-        !configuration.has_quorum(|it| !self.is_dead(it.peer))
-    }
-
-    /// The new members that are being created, and that their groups have not added yet, each with its group's id.
-    pub fn spares(&self) -> impl Iterator<Item = (GroupId, &Spare)> {
-        self.with_spare.iter().filter_map(|id| Some((*id, self.groups.get(id)?.spare.as_ref()?)))
+        let remains = [
+            self.groups.free_some(count),
+            self.agenda.free_some(count),
+            self.balance.free_some(count),
+        ];
+        remains.contains(&true)
     }
 
     /// Records a report from a group's leader, unless a newer one is known.
     pub fn reported(&mut self, from: Peer, report: GroupReport) {
-        let Some(group) = self.groups.get_mut(&report.group) else { return };
-        let order = |report: &GroupReport| (report.ballot, report.at.slot);
-        if let Some((_, known)) = &group.report
-            && known.ballot.era() >= report.ballot.era()
-            && (order(known) > order(&report) || known.at.slot > report.at.slot)
-        {
+        let (id, before) = (report.group, self.groups.leader(report.group));
+        if !self.groups.record(from, report) {
             return;
         }
-        count(&mut self.load, group, -1);
-        let before = group.report.replace((from, report)).map(|(leader, _)| leader);
-        count(&mut self.load, group, 1);
-        for one in group.holders().map(Peer::shard) {
-            let higher = group.holders().map(Peer::shard).filter(|other| one < *other);
-            self.shard_pairs.extend(higher.map(|other| (one, other)));
+        let listed = |spare: Spare| report.at.configuration.find(spare.member).is_some();
+        if self.groups[&id].spare.is_some_and(listed) {
+            self.set_spare(id, None);
         }
-        group.retry_at = Nanos(0);
-        let listed = |spare: &Spare| report.at.configuration.find(spare.member).is_some();
-        if group.spare.as_ref().is_some_and(listed) {
-            self.set_spare(report.group, None);
-        }
-        self.unreported.remove(&report.group);
-        self.unchecked.insert(report.group);
-        *self.leads.entry(from).or_default() += 1;
+        self.agenda.add(id);
         if let Some(leader) = before {
-            self.uncount_leader(leader);
-            self.note_new_leader(report.group, leader, from);
+            self.note_new_leader(id, leader, from);
         }
-        let members = report.at.configuration.members().iter();
-        let storage = members.filter(|member| member.role == MemberRole::Storage).count();
-        if storage < MEMBERS_WANTED {
-            self.lacking.insert(report.group);
-        } else {
-            self.lacking.remove(&report.group);
-        }
-        self.note_move(report.group);
-        self.settle(report.group);
+        self.moving.note_report(id, &mut self.groups, &self.balance);
+        self.settle(id);
     }
 
     /// Records that the shard `from` has created `member`, the group's new member that is not added yet (its *spare*).
@@ -466,7 +336,7 @@ impl Placement {
             spare.created = true;
             self.zones.declined.retain(|(group, at)| (*group, node_of(*at)) != (id, node_of(from)));
             group.retry_at = Nanos(0);
-            self.unchecked.insert(id);
+            self.agenda.add(id);
         }
     }
 
@@ -480,25 +350,7 @@ impl Placement {
         let Some(known) = self.groups.get(&group) else { return };
         let spare = known.spare.filter(|spare| spare.peer != from);
         self.set_spare(group, spare);
-        self.unchecked.insert(group);
-    }
-
-    /// Whether a shard may delete its `member`, to which no leader sends entries any more. The shard may do so if the
-    /// group is deleted. Otherwise the group must no longer list the member, and three of its members must have the
-    /// data again. **Rule (trimming).** A removed replica's files stay until then. In addition, the membership that the
-    /// system group has stored must be up to date, because an outdated one could cause the group's members to be
-    /// created again. `written` is the slot of that stored membership in the group's log.
-    #[must_use]
-    pub fn may_drop(&self, group: GroupId, member: MemberId, written: Slot) -> bool {
-        let Some(known) = self.groups.get(&group) else { return true };
-        let Some((_, report)) = &known.report else { return false };
-        let members = report.at.configuration.members();
-        let storage = members.iter().filter(|member| member.role == MemberRole::Storage);
-        storage.count() >= MEMBERS_WANTED
-            && !report.marks.is_incomplete()
-            && written >= report.at.slot
-            && members.iter().all(|listed| listed.id != member)
-            && known.spare.is_none_or(|spare| spare.member != member)
+        self.agenda.add(group);
     }
 
     /// Runs one step of placement, and appends the orders that are due to `orders`, each with the shard that receives
@@ -511,38 +363,35 @@ impl Placement {
         mut random: impl FnMut() -> u64,
         orders: &mut Vec<(Peer, MemberStep)>,
     ) -> bool {
-        self.time_absences(now, |peer| see(peer).unusable_nanos());
+        for id in self.absences.advance(now, |peer| see(peer).unusable_nanos()) {
+            if self.groups.get(&id).is_some() {
+                self.agenda.add(id);
+            }
+        }
         self.check_liveness(now, see);
-        self.expire_maintenance(now);
+        if self.maintenance.expire(now) {
+            self.agenda.add_all();
+        }
         self.occupied.retain(|(_, _, until)| now < *until);
         // A shard without a drive declines too, but its zone counts as lost only after the rebuild delay.
         self.zones.declined.retain(|(group, peer)| {
-            self.lacking.contains(group) && !self.absences.is_driveless(*peer)
+            self.groups.lacking().contains(group) && !self.absences.is_driveless(*peer)
         });
-        if let Some(from) = self.all_from.take() {
-            let mut all = self.groups.range(from..).map(|(id, _)| *id);
-            self.unchecked.extend(all.by_ref().take(GROUPS_A_STEP));
-            self.all_from = all.next();
-        }
+        self.agenda.refill(&self.groups);
         self.transfer_after_split(now, orders);
         self.move_next(now, &mut random, orders);
-        let from = self.next_unchecked;
-        let unchecked = self.unchecked.range(from..).chain(self.unchecked.range(..from));
-        let some: Vec<GroupId> = unchecked.take(GROUPS_A_STEP).copied().collect();
-        let is_all = some.len() == self.unchecked.len();
-        let last = some.last().filter(|_| !is_all);
-        self.next_unchecked = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
-        for id in some {
+        let (batch, has_more) = self.agenda.next_batch();
+        for id in batch {
             self.zones.short_of_space.remove(&id);
             let next = match self.next(id, &mut random) {
                 idle @ (Next::Nothing | Next::Wait) => self.next_leader(id).unwrap_or(idle),
                 next => next,
             };
             self.filling.retain(|_, filled| *filled != id);
-            let group = self.groups.get_mut(&id).expect("sick groups are known");
+            let group = self.groups.get_mut(&id).expect("the agenda lists only known groups");
             let due = now >= group.retry_at;
             match next {
-                Next::Nothing => _ = self.unchecked.remove(&id),
+                Next::Nothing => self.agenda.remove(id),
                 Next::Wait => {}
                 Next::Order(to, order, pause) => {
                     if due {
@@ -553,7 +402,8 @@ impl Placement {
                 Next::Promote(member, holder) => {
                     // A shard rebuilds one replica at a time.
                     if *self.filling.entry(holder).or_insert(id) == id && due {
-                        let (leader, report) = group.report.as_ref().expect("it was decided by it");
+                        let (leader, report) =
+                            group.report.as_ref().expect("only a reported group gets orders");
                         let slot = report.at.slot;
                         orders.push((*leader, MemberStep::Promote { group: id, slot, member }));
                         // A learner (a member without a vote) is promoted as part of a replica move, and the shard's
@@ -566,13 +416,13 @@ impl Placement {
                 }
             }
         }
-        self.all_from.is_some() || !is_all
+        has_more
     }
 
     fn next(&mut self, id: GroupId, random: &mut impl FnMut() -> u64) -> Next {
         let group = &self.groups[&id];
         let Some((leader, report)) = group.report else { return Next::Nothing };
-        if self.is_dead(leader) {
+        if self.health.is_dead(leader) {
             // The group's last known leader is dead. Wait for the report of the next leader.
             return Next::Nothing;
         }
@@ -583,14 +433,16 @@ impl Placement {
         let (slot, members) = (report.at.slot, configuration.members());
         // First correct the recorded zone of a member whose node has changed its zone, because every other decision
         // depends on the members' zones.
-        if let Some((member, az)) = self.in_another_zone(members) {
+        if self.moving.is_possible
+            && let Some((member, az)) = self.health.in_another_zone(members)
+        {
             let order = MemberStep::SetAz { group: id, slot, member, az };
             return Next::Order(leader, order, RETRY_NANOS);
         }
         let gone = |(place, member): &(usize, &Member)| {
             let unreached = report.marks.is_unreached(*place);
-            let silent =
-                unreached && (self.is_gone(member.peer) || self.is_lost_to(members, member));
+            let silent = unreached
+                && (self.health.is_gone(member.peer) || self.health.is_lost_to(members, member));
             let silent = silent && !self.is_awaited(configuration, member);
             member.peer != leader && (report.marks.is_lost(*place) || silent)
         };
@@ -601,7 +453,8 @@ impl Placement {
         // first, the group would be left with two voters and a silent learner. Placement would mistake that learner for
         // an absent voter whose vote was taken away (module `absence`), and would wait for its return.
         let silent_target = learner.filter(|learner| {
-            !self.lacking.contains(&id) && absence::misses(&report, |it| it.id == learner.id)
+            !self.groups.lacking().contains(&id)
+                && absence::misses(&report, |it| it.id == learner.id)
         });
         let dead = dead.map(|dead| silent_target.unwrap_or(dead));
         if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
@@ -611,17 +464,19 @@ impl Placement {
             // one. So the learner stays until another shard can take a new member.
             let voters = Vec::from_iter(configuration.voters().copied());
             if voters.len() < MEMBERS_WANTED
-                && self.balance.is_kept(lost.peer)
-                && !self.responsive.contains(&lost.peer)
+                && self.balance.layout.is_kept(lost.peer)
+                && !self.health.responsive.contains(&lost.peer)
                 && self.choose(id, None, &voters).is_none()
             {
-                return self.copy_without_spare(&voters).unwrap_or(Next::Wait);
+                return self.health.copy_without_spare(&voters).unwrap_or(Next::Wait);
             }
             // A learner has no vote, so removing it does not affect the quorum.
             let order = MemberStep::Remove { group: id, slot, member: lost.id };
             return Next::Order(leader, order, RETRY_NANOS);
         }
-        if let Some(order) = dead.and_then(|dead| self.keep_two_zones(leader, &report, dead.id)) {
+        if let Some(order) = dead.and_then(|dead| {
+            self.zones.keep_two_zones(self.balance.layout.zone_rule(), leader, &report, dead.id)
+        }) {
             return Next::Order(leader, order, RETRY_NANOS);
         }
         let left = configuration.voters();
@@ -631,23 +486,24 @@ impl Placement {
             // The dead member has the only copy of the data, so it must not be removed.
             return Next::Nothing;
         }
-        let nodes = self.nodes.iter().filter(|node| node.shards > 0).count();
+        let nodes = self.health.nodes.iter().filter(|node| node.shards > 0).count();
         if dead.is_none() && (left.len() >= MEMBERS_WANTED || nodes < MEMBERS_WANTED) {
             let after_demotion =
                 self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
             return after_demotion.unwrap_or_else(|| self.next_of_complete(id, &left));
         }
-        let rule = self.zone_rule_of(id);
+        let rule = self.zones.rule_of(id, &self.balance.layout);
         // If a group with a single voter already has a learner, do not add another one. Give the learner a vote, or
         // remove it if its shard is dead or breaks the rules for nodes and zones.
         if let Some(Member { id: member, peer, az, .. }) = learner
             && configuration.votes() == 1
         {
             self.set_spare(id, None);
-            let order = match self.fits_beside(peer, &left, rule) && !self.is_dead(peer) {
-                true => MemberStep::Add { group: id, slot, member, peer, az },
-                false => MemberStep::Remove { group: id, slot, member },
-            };
+            let order =
+                match self.health.fits_beside(peer, &left, rule) && !self.health.is_dead(peer) {
+                    true => MemberStep::Add { group: id, slot, member, peer, az },
+                    false => MemberStep::Remove { group: id, slot, member },
+                };
             return Next::Order(leader, order, RETRY_NANOS);
         }
         // If the group has a reachable learner on a suitable node and in a suitable zone, use that learner as the
@@ -667,7 +523,7 @@ impl Placement {
         if left.len() < MEMBERS_WANTED {
             let spare = group.spare.filter(|spare| self.is_free(id, spare.peer, &left, rule));
             let spare = spare.map(|spare| Spare { moves: false, ..spare });
-            let may_begin = self.with_spare.len() < REPLACED_AT_ONCE || group.spare.is_some();
+            let may_begin = self.groups.spare_count() < REPLACED_AT_ONCE || group.spare.is_some();
             let spare = spare.or_else(|| {
                 let (peer, az) = may_begin.then(|| self.choose(id, dead, &left)).flatten()?;
                 let member = MemberId(random() | 1);
@@ -681,7 +537,7 @@ impl Placement {
                 }
                 let waits = is_postponed || self.occupied.iter().any(|(group, _, _)| *group == id);
                 let otherwise = if waits { Next::Wait } else { Next::Nothing };
-                return self.copy_without_spare(&left).unwrap_or(otherwise);
+                return self.health.copy_without_spare(&left).unwrap_or(otherwise);
             };
             if !created {
                 let order = MemberStep::Create { group: id, member, payload: Vec::new() };
@@ -707,9 +563,9 @@ impl Placement {
 
     /// Whether the shard `peer` can take a new member of the group. `left` has the voters that remain in the group.
     fn is_free(&self, group: GroupId, peer: Peer, left: &[Member], rule: ZoneRule) -> bool {
-        self.is_working(peer)
+        self.health.is_working(peer)
             && !self.is_occupied(group, peer)
-            && self.fits_beside(peer, left, rule)
+            && self.health.fits_beside(peer, left, rule)
     }
 
     fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {

@@ -217,20 +217,21 @@ impl Balance {
 
     /// The loads of the live shards in a column (see the parent module), sorted by `Peer`.
     fn views(&self, column: usize, input: &PassInput<'_>) -> Vec<ShardView> {
-        let nodes = self.nodes.iter().enumerate().filter(|(_, node)| node.exists);
+        let nodes = self.layout.nodes().iter().enumerate().filter(|(_, node)| node.exists);
         let shards = nodes.flat_map(|(place, node)| {
             (column..usize::from(node.size))
                 .step_by(self.columns.len())
                 .map(move |number| (place, node, number))
         });
-        let view = |(place, node, number): (usize, &super::Node, usize)| {
-            let (peer, shard) = (shard_of(place, number as u16), &node.shards[number]);
+        let view = |(place, node, number): (usize, &super::layout::Node, usize)| {
+            let peer = shard_of(place, number as u16);
+            let shard = self.loads.shard(peer);
             (input.is_alive)(peer).then(|| ShardView {
                 peer,
                 az: node.az,
                 drains: node.drains,
                 busy: shard.incoming > 0,
-                free_bytes: shard.free_bytes.unwrap_or(u64::MAX),
+                free_bytes: self.disks.of(peer).free_bytes.unwrap_or(u64::MAX),
                 load: [shard.bytes, shard.units],
                 lead_units: shard.lead_units,
                 keeps_leads: false,
@@ -243,19 +244,13 @@ impl Balance {
     /// zone, so members never change their zone, and the result lists each zone. With any other number of zones, the
     /// result is a single None, which stands for all zones together.
     fn zones_apart(&self, views: &[ShardView]) -> Vec<Option<Az>> {
-        if self.zones != MEMBERS_WANTED {
+        if self.layout.zone_count() != MEMBERS_WANTED {
             return vec![None];
         }
         let mut zones: Vec<Option<Az>> = views.iter().map(|view| Some(view.az)).collect();
         zones.sort_unstable();
         zones.dedup();
         zones
-    }
-
-    /// The groups that have a member on the shard `peer`, each with its load.
-    pub(super) fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, Load)> {
-        let members = self.shard(peer).into_iter().flat_map(|shard| &shard.members);
-        members.map(|(id, load)| (*id, *load))
     }
 
     /// Chooses the next leader transfer, as (group, old leader's shard, new leader's shard). Leaders leave draining
@@ -299,7 +294,7 @@ impl Balance {
         let from = views[at];
         let mut best: Option<(f64, GroupId, usize)> = None;
         let mut examined = 0;
-        for (id, load) in self.members_of(from.peer) {
+        for (id, load) in self.loads.members_of(from.peer) {
             let units = load.units + LEAD_UNITS;
             if !from.drains && !pays(from.lead_units, least, units) {
                 continue;
@@ -347,11 +342,15 @@ impl Balance {
                 // With three zones, a member normally stays in its zone. It may leave the zone only if it shares the
                 // zone with another member of its group, or if `ZoneRule::Pairs` allows two voters of a group in one
                 // zone. Skip a target in another zone if neither case can apply.
-                let is_abroad = self.zones == MEMBERS_WANTED && views[from].az != there.az;
-                if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
+                let is_abroad =
+                    self.layout.zone_count() == MEMBERS_WANTED && views[from].az != there.az;
+                if is_abroad
+                    && self.crowded.is_empty()
+                    && self.layout.zone_rule() != ZoneRule::Pairs
+                {
                     continue;
                 }
-                let mut members = self.members_of(here);
+                let mut members = self.loads.members_of(here);
                 let found = members.find(|(id, _)| self.may_move(*id, here, there));
                 if let Some((group, _)) = found {
                     return Some((group, from, to));
@@ -436,7 +435,7 @@ impl Balance {
         may_move: impl Fn(GroupId) -> bool,
     ) -> Option<GroupId> {
         let (most, least) = (from_load[of], to_load[of]);
-        let members = || self.members_of(from);
+        let members = || self.loads.members_of(from);
         let largest = members().map(|(_, load)| weight(load)[of]).max()?;
         // No member moves if the difference between the two shards is at most the load of the source's largest member.
         let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;

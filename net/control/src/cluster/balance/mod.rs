@@ -30,13 +30,19 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `layout` | `Layout`: nodes, zones and shard counts, and which shards are aligned |
+//! | `loads` | `ShardLoads`: each shard's members, bytes and traffic |
+//! | `disks` | `Disks`: free space, and the copies that each disk awaits |
 //! | `choose` | the next moves of members and leaders between the shards of one column |
-//! | `numbers` | whether shards are aligned, and which of a node's shards should get a new member |
+//! | `numbers` | which of a node's shards should get a new member |
 //! | `renumber` | the next moves that take members to shards with another shard number |
 //! | `refusals` | whether a node can be drained, and the reasons why not |
 //! | `zones` | when two members of a group may share a zone, and how full their disks may then get |
 
 mod choose;
+mod disks;
+mod layout;
+mod loads;
 mod numbers;
 mod refusals;
 mod renumber;
@@ -53,6 +59,10 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::nodes::topology::{node_of, peer_of};
 pub(crate) use choose::{Move, PassInput};
+pub(crate) use disks::Disk;
+use disks::Disks;
+pub(crate) use layout::Layout;
+use loads::ShardLoads;
 pub(crate) use zones::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 
 /// The bytes that each member adds to its shard's load on top of its real size, so that empty members are spread over
@@ -116,40 +126,6 @@ impl Group {
     }
 }
 
-#[derive(Debug, Default)]
-struct Shard {
-    /// The groups that have a member on the shard. Each group's load is copied here, so that choosing among thousands
-    /// of members needs few lookups in `Balance::groups`.
-    members: BTreeMap<GroupId, Load>,
-    bytes: u64,
-    units: u64,
-    /// The shard's leader load: the capacity units of the groups that it leads, plus `LEAD_UNITS` for each of them.
-    lead_units: u64,
-    /// The number of members on this shard that are receiving a snapshot.
-    incoming: u32,
-    /// The total size of the groups whose member on this shard has yet to receive its data.
-    incoming_bytes: u64,
-    /// The number of the shard's disk within its node. Shards that share a disk have the same number.
-    drive: u16,
-    /// The free space on the shard's disk, if known.
-    free_bytes: Option<u64>,
-    /// The size of the shard's disk, if known.
-    drive_bytes: Option<u64>,
-}
-
-#[derive(Debug, Default)]
-struct Node {
-    az: Az,
-    /// False once the node is permanently removed.
-    exists: bool,
-    /// Whether the node is being drained.
-    drains: bool,
-    /// The number of shards that the node keeps. Shards with this number or a higher one are being drained, so their
-    /// members must leave.
-    size: u16,
-    shards: Vec<Shard>,
-}
-
 /// The balancer's timers and state for one column of shards (see the module's documentation).
 #[derive(Clone, Copy, Debug, Default)]
 struct Column {
@@ -166,12 +142,11 @@ struct Column {
 /// from them.
 #[derive(Debug, Default)]
 pub struct Balance {
-    /// The nodes, in the order of the node list.
-    nodes: Vec<Node>,
-    /// The number of zones that have a node.
-    zones: usize,
-    zone_facts: ZoneFacts,
-    zone_rule: ZoneRule,
+    pub layout: Layout,
+    pub(crate) loads: ShardLoads,
+    pub(crate) disks: Disks,
+    /// `loads`, `crowded`, `misaligned` and the queues in `disks` follow from the groups. So a group's members and load
+    /// change only between [`Balance::leave`] and [`Balance::enter`].
     groups: BTreeMap<GroupId, Group>,
     /// The groups with two members in one zone. Empty under [`ZoneRule::Any`], because zones then do not restrict
     /// placement.
@@ -195,39 +170,23 @@ impl Balance {
     /// Sets the nodes. `nodes` yields, in the order of the node list, each node's zone and its number of shards that
     /// are not being drained. That number is 0 for a removed node.
     pub fn set_nodes(&mut self, nodes: impl Iterator<Item = (Az, u16)>) {
-        let (mut is_resized, mut has_new_zones) = (false, false);
-        for (place, (az, shards)) in nodes.enumerate() {
-            let node = self.node_mut(place);
-            is_resized |= node.size != shards;
-            has_new_zones |= node.az != az;
-            (node.az, node.exists, node.size) = (az, shards > 0, shards);
-            if node.shards.len() < usize::from(shards) {
-                node.shards.resize_with(shards.into(), Shard::default);
-            }
-        }
-        let nodes = self.nodes.iter().filter(|node| node.exists);
-        let columns = nodes.clone().map(|node| usize::from(node.size)).min().unwrap_or(0);
-        self.columns = vec![Column::default(); columns];
-        self.zones = nodes.map(|node| node.az).collect::<BTreeSet<Az>>().len();
-        self.update_zone_rule(has_new_zones);
-        if is_resized {
-            let misaligned = self.groups.iter().filter(|(_, it)| !self.is_aligned(it.places()));
+        let before = self.layout.zone_rule();
+        let changes = self.layout.set_nodes(nodes);
+        self.columns = vec![Column::default(); self.layout.columns()];
+        self.update_crowded(before, changes.has_new_zones);
+        if changes.has_new_sizes {
+            let misaligned =
+                self.groups.iter().filter(|(_, it)| !self.layout.is_aligned(it.places()));
             self.misaligned = misaligned.map(|(id, _)| *id).collect();
         }
     }
 
     /// Sets the draining nodes, by their indexes in the node list.
     pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
-        for (place, node) in self.nodes.iter_mut().enumerate() {
-            node.drains = places.contains(&place);
-        }
+        let before = self.layout.zone_rule();
+        self.layout.set_drains(places);
         self.columns.fill(Column::default());
-        self.update_zone_rule(false);
-    }
-
-    /// Whether the node with this index is being drained.
-    pub(crate) fn drains(&self, place: usize) -> bool {
-        self.nodes.get(place).is_some_and(|node| node.drains)
+        self.update_crowded(before, false);
     }
 
     /// Records the shards (`places`) on which a group's members will be once its moves are done. `incoming` is the
@@ -293,26 +252,6 @@ impl Balance {
         self.groups.get(&id).map_or(Load::default(), |group| group.load)
     }
 
-    pub(crate) fn set_drive_bytes(&mut self, peer: Peer, bytes: Option<u64>) {
-        self.shard_mut(peer).drive_bytes = bytes;
-    }
-
-    pub(crate) fn set_drive(&mut self, peer: Peer, drive: u16) {
-        self.shard_mut(peer).drive = drive;
-    }
-
-    /// Records the free space on a shard's disk.
-    pub(crate) fn set_free_bytes(&mut self, peer: Peer, bytes: Option<u64>) {
-        self.shard_mut(peer).free_bytes = bytes;
-    }
-
-    /// Whether the shard's disk is too full for another replica.
-    pub fn is_full(&self, peer: Peer) -> bool {
-        let room = self.shard(peer).and_then(|shard| shard.free_bytes);
-        room.is_some_and(|bytes| bytes < FULL_BYTES)
-    }
-
-    /// Forgets a group that no longer exists.
     pub fn forget(&mut self, id: GroupId) {
         self.leave(id);
         self.asked.remove(&id);
@@ -322,12 +261,7 @@ impl Balance {
     /// whether more remains to be freed.
     pub fn free_some(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = self.groups.pop_last());
-        let mut shards = self.nodes.iter_mut().flat_map(|node| &mut node.shards);
-        let shard = shards.find(|shard| !shard.members.is_empty());
-        let has_members = shard.is_some();
-        let members = shard.into_iter().map(|shard| &mut shard.members);
-        members.for_each(|members| (0..count).for_each(|_| _ = members.pop_last()));
-        has_members || !self.groups.is_empty()
+        self.loads.free_some(count) || !self.groups.is_empty()
     }
 
     /// Chooses the member to remove from a group that has one too many. If some members share a node, or exceed the
@@ -336,9 +270,10 @@ impl Balance {
     pub(crate) fn leaver(&self, id: GroupId, seats: &[Seat]) -> Option<Peer> {
         let shares = |seat: &Seat| {
             let others = || seats.iter().filter(|other| other.peer != seat.peer);
-            let near = others().filter(|other| self.az(other.peer) == self.az(seat.peer));
+            let near =
+                others().filter(|other| self.layout.az(other.peer) == self.layout.az(seat.peer));
             others().any(|other| node_of(other.peer) == node_of(seat.peer))
-                || near.count() >= self.zone_rule.voters_max()
+                || near.count() >= self.layout.zone_rule().voters_max()
         };
         let is_crowded = seats.iter().any(shares);
         let newest = seats.iter().map(|seat| seat.number).max();
@@ -347,47 +282,13 @@ impl Balance {
             // Compare the shards without this group's own size. The balancer has counted that size only on the shards
             // that an earlier call of this function chose to keep. Including the size would make those shards look
             // fuller, and reverse the earlier choice.
-            let bytes = self.shard(seat.peer).map_or(0, |shard| {
-                shard.bytes - shard.members.get(&id).map_or(0, |own| own.bytes + MEMBER_BYTES)
-            });
-            let drains = self.drains(node_of(seat.peer));
+            let shard = self.loads.shard(seat.peer);
+            let bytes =
+                shard.bytes - shard.members.get(&id).map_or(0, |own| own.bytes + MEMBER_BYTES);
+            let drains = self.layout.drains(node_of(seat.peer));
             (drains, Some(seat.number) != newest, bytes, seat.peer)
         };
         may_go.max_by_key(rank).map(|seat| seat.peer)
-    }
-
-    /// Returns the count and the total bytes of the members that the node with the index `place` will have once the
-    /// moves in progress are done. Only the shards from the shard number `number` on are counted.
-    pub(crate) fn held_by(&self, place: usize, number: u16) -> (u64, u64) {
-        let shards = self.nodes.get(place).into_iter().flat_map(|node| &node.shards);
-        let held = shards.skip(number.into()).map(|shard| {
-            let members = shard.members.len() as u64;
-            (members, shard.bytes - members * MEMBER_BYTES)
-        });
-        held.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
-    }
-
-    fn node_mut(&mut self, place: usize) -> &mut Node {
-        if self.nodes.len() <= place {
-            self.nodes.resize_with(place + 1, Node::default);
-        }
-        &mut self.nodes[place]
-    }
-
-    fn shard(&self, peer: Peer) -> Option<&Shard> {
-        self.nodes.get(node_of(peer))?.shards.get(number_of(peer))
-    }
-
-    fn shard_mut(&mut self, peer: Peer) -> &mut Shard {
-        let shards = &mut self.node_mut(node_of(peer)).shards;
-        if shards.len() <= number_of(peer) {
-            shards.resize_with(number_of(peer) + 1, Shard::default);
-        }
-        &mut shards[number_of(peer)]
-    }
-
-    fn az(&self, peer: Peer) -> Option<Az> {
-        self.nodes.get(node_of(peer)).map(|node| node.az)
     }
 
     /// Of the group's members that share a zone with another member, the one on the fullest shard. None if no members
@@ -395,10 +296,11 @@ impl Balance {
     fn beside_another(&self, group: &Group) -> Option<Peer> {
         let shares = |place: &Peer| {
             let mut others = group.places().iter().filter(|other| *other != place);
-            others.any(|other| self.az(*other) == self.az(*place))
+            others.any(|other| self.layout.az(*other) == self.layout.az(*place))
         };
-        let bytes = |place: &Peer| self.shard(*place).map_or(0, |shard| shard.bytes);
-        let places = group.places().iter().copied().filter(|_| self.zone_rule != ZoneRule::Any);
+        let bytes = |place: &Peer| self.loads.shard(*place).bytes;
+        let places =
+            group.places().iter().copied().filter(|_| self.layout.zone_rule() != ZoneRule::Any);
         places.filter(shares).max_by_key(bytes)
     }
 
@@ -409,53 +311,22 @@ impl Balance {
         let has_right_number = if id == GroupId::SYSTEM {
             to.is_first_shard()
         } else {
-            self.misaligned.contains(&id) || stay.clone().all(|it| self.are_aligned(*it, to))
+            self.misaligned.contains(&id) || stay.clone().all(|it| self.layout.are_aligned(*it, to))
         };
-        has_right_number && self.fits_node(group, from, node_of(to)) && self.may_fill(id, from, to)
-    }
-
-    /// Whether the group's member on the shard `from` may be replaced by a member on the node with the index `to`. That
-    /// node must have no member of the group, and the current `ZoneRule` must allow another voter in the node's zone.
-    fn fits_node(&self, group: &Group, from: Peer, to: usize) -> bool {
-        self.fits_node_under(self.zone_rule, group, (from, true), to)
-    }
-
-    /// Like `fits_node`, but under the given zone rule. `is_running` says whether the member on `from` is up. A running
-    /// member keeps its vote until its replacement has a vote.
-    fn fits_node_under(
-        &self,
-        rule: ZoneRule,
-        group: &Group,
-        (from, is_running): (Peer, bool),
-        to: usize,
-    ) -> bool {
-        // A zone must not hold three voters, even during the move. So under `Pairs`, a running member that is about to
-        // leave still counts for its zone.
-        let ignored = Some(from).filter(|_| !is_running || rule != ZoneRule::Pairs);
-        group.places().iter().all(|place| node_of(*place) != to)
-            && self.members_near(group, ignored, to) < rule.voters_max()
+        has_right_number
+            && self.layout.fits_node(group.places(), from, node_of(to))
+            && self.may_fill(id, from, to)
     }
 
     fn enter(&mut self, id: GroupId, group: Group) {
-        let Load { bytes, units } = group.load;
-        for place in group.places() {
-            let shard = self.shard_mut(*place);
-            shard.members.insert(id, group.load);
-            shard.bytes += bytes + MEMBER_BYTES;
-            shard.units += units;
-        }
+        self.loads.add(id, &group);
         if let Some(incoming) = group.incoming {
-            let shard = self.shard_mut(incoming);
-            shard.incoming += u32::from(!group.has_stand_in);
-            shard.incoming_bytes += bytes;
-        }
-        if let Some(leader) = group.leader {
-            self.shard_mut(leader).lead_units += units + LEAD_UNITS;
+            self.disks.enqueue(incoming, group.load.bytes);
         }
         if self.beside_another(&group).is_some() {
             self.crowded.insert(id);
         }
-        if !self.is_aligned(group.places()) {
+        if !self.layout.is_aligned(group.places()) {
             self.misaligned.insert(id);
         }
         self.groups.insert(id, group);
@@ -466,20 +337,9 @@ impl Balance {
         let group = self.groups.remove(&id)?;
         self.crowded.remove(&id);
         self.misaligned.remove(&id);
-        let Load { bytes, units } = group.load;
-        for place in group.places() {
-            let shard = self.shard_mut(*place);
-            shard.members.remove(&id);
-            shard.bytes -= bytes + MEMBER_BYTES;
-            shard.units -= units;
-        }
+        self.loads.subtract(id, &group);
         if let Some(incoming) = group.incoming {
-            let shard = self.shard_mut(incoming);
-            shard.incoming -= u32::from(!group.has_stand_in);
-            shard.incoming_bytes -= bytes;
-        }
-        if let Some(leader) = group.leader {
-            self.shard_mut(leader).lead_units -= units + LEAD_UNITS;
+            self.disks.dequeue(incoming, group.load.bytes);
         }
         Some(group)
     }

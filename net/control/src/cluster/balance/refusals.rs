@@ -13,7 +13,6 @@ use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 
 use super::choose::has_space;
-use super::zones::reserve_bytes;
 use super::{Balance, FILL_PERCENT_MAX, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
@@ -116,10 +115,14 @@ impl Balance {
         place: usize,
         is_alive: &dyn Fn(Peer) -> bool,
     ) -> Result<(), Refusal> {
-        let Some(node) = self.nodes.get(place) else { return Ok(()) };
-        let leaving = node.shards.iter().skip(node.size.into()).flat_map(|shard| &shard.members);
+        let leaving = self
+            .loads
+            .of_node(place)
+            .iter()
+            .skip(self.layout.size(place).into())
+            .flat_map(|shard| &shard.members);
         let Some((id, load)) = leaving.max_by_key(|(_, load)| load.bytes) else { return Ok(()) };
-        match self.kept_shards(place).any(|it| is_alive(it) && self.has_space_for(it, *id)) {
+        match self.layout.kept_shards(place).any(|it| is_alive(it) && self.has_space_for(it, *id)) {
             true => Ok(()),
             false => Err(Refusal::Shard { group: *id, bytes: ByteSize(load.bytes) }),
         }
@@ -130,32 +133,33 @@ impl Balance {
         place: usize,
         is_alive: &dyn Fn(Peer) -> bool,
     ) -> Result<(), Refusal> {
-        let lives = |at: usize| self.kept_shards(at).any(is_alive);
-        let stays = |(at, node): &(usize, &super::Node)| {
+        let lives = |at: usize| self.layout.kept_shards(at).any(is_alive);
+        let stays = |(at, node): &(usize, &super::layout::Node)| {
             *at != place && node.exists && !node.drains && lives(*at)
         };
         let others: Vec<usize> =
-            self.nodes.iter().enumerate().filter(stays).map(|(at, _)| at).collect();
+            self.layout.nodes().iter().enumerate().filter(stays).map(|(at, _)| at).collect();
         if others.len() < MEMBERS_WANTED {
             return Err(Refusal::Nodes { left: others.len() });
         }
-        let rule = self.zone_rule_without(&[place]);
-        let zones: BTreeSet<Az> = others.iter().map(|at| self.nodes[*at].az).collect();
-        let own = self.nodes[place].az;
+        let rule = self.layout.zone_rule_without(&[place]);
+        let zones: BTreeSet<Az> = others.iter().map(|at| self.layout.nodes()[*at].az).collect();
+        let own = self.layout.nodes()[place].az;
         if zones.len().saturating_mul(rule.voters_max()) < MEMBERS_WANTED && !zones.contains(&own) {
             return Err(Refusal::Zone { az: own.0 });
         }
         let (mut drives, mut reserves) = (BTreeMap::new(), BTreeMap::new());
         for at in others {
-            for shard in self.kept_shards(at).filter(|it| is_alive(*it)).map(|it| self.shard(it)) {
-                let (drive, bytes) = shard.map_or((0, None), |it| (it.drive, it.free_bytes));
-                let room = drives.entry((at, drive)).or_insert(u64::MAX);
-                *room = bytes.unwrap_or(u64::MAX).min(*room);
-                reserves.insert((at, drive), reserve_bytes(shard.and_then(|it| it.drive_bytes)));
+            for disk in
+                self.layout.kept_shards(at).filter(|it| is_alive(*it)).map(|it| self.disks.of(it))
+            {
+                let room = drives.entry((at, disk.drive)).or_insert(u64::MAX);
+                *room = disk.free_bytes.unwrap_or(u64::MAX).min(*room);
+                reserves.insert((at, disk.drive), disk.reserve_bytes());
             }
         }
         let mut rooms = BTreeSet::from_iter(drives.into_iter().map(|(at, room)| (room, at)));
-        for (number, shard) in self.nodes[place].shards.iter().enumerate() {
+        for (number, shard) in self.loads.of_node(place).iter().enumerate() {
             let here = shard_of(place, number as u16);
             for id in shard.members.keys() {
                 let group = &self.groups[id];
@@ -166,11 +170,11 @@ impl Balance {
                 }
                 let bytes = group.load.bytes;
                 let fits = |(_, (at, _)): &&(u64, (usize, u16))| {
-                    self.fits_node_under(rule, group, (here, is_alive(here)), *at)
+                    self.layout.fits_node_under(rule, group.places(), (here, is_alive(here)), *at)
                 };
                 let is_within_limit = |(room, at): &&(u64, (usize, u16))| {
                     rule != ZoneRule::Pairs
-                        || self.members_near(group, Some(here), at.0) == 0
+                        || self.layout.members_near(group.places(), Some(here), at.0) == 0
                         || *room >= bytes + reserves[at]
                 };
                 let mut candidates = rooms.iter().rev().filter(fits);

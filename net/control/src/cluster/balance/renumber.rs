@@ -87,8 +87,12 @@ impl Balance {
         self.renumbering.plan_at = now + PLAN_NANOS;
         self.renumbering.postponed.retain(|_, until| now < *until);
         let (loads, reserved) = Default::default();
-        let outlook =
-            &mut Outlook { is_alive: input.is_alive, means: self.means(), loads, reserved };
+        let outlook = &mut Outlook {
+            is_alive: input.is_alive,
+            means: self.loads.means(&self.layout),
+            loads,
+            reserved,
+        };
         for (id, number) in std::mem::take(&mut self.renumbering.targets) {
             if self.groups.contains_key(&id) && self.can_reach(outlook, id, number) {
                 self.aim(outlook, id, number);
@@ -102,7 +106,9 @@ impl Balance {
         for (&group, &number) in &self.renumbering.targets {
             let is_leader = |(from, _): &(Peer, Peer)| self.groups[&group].leader == Some(*from);
             let next = self.steps(group, number).min_by_key(is_leader);
-            if let Some((from, to)) = next.filter(|it| self.is_calm(group) && !self.is_busy(it.1)) {
+            if let Some((from, to)) =
+                next.filter(|it| self.is_calm(group) && !self.loads.is_busy(it.1))
+            {
                 moves.push(Move::Member { group, from, to });
                 self.begun.insert(group);
             }
@@ -113,11 +119,9 @@ impl Balance {
     /// `number`.
     fn steps(&self, id: GroupId, number: u16) -> impl Iterator<Item = (Peer, Peer)> {
         let places = self.groups[&id].places().iter();
-        places.map(move |from| (*from, self.fold(node_of(*from), number))).filter(|it| it.0 != it.1)
-    }
-
-    fn is_busy(&self, peer: Peer) -> bool {
-        self.shard(peer).is_some_and(|shard| shard.incoming > 0)
+        places
+            .map(move |from| (*from, self.layout.fold(node_of(*from), number)))
+            .filter(|it| it.0 != it.1)
     }
 
     fn can_take(&self, outlook: &Outlook<'_>, peer: Peer, id: GroupId) -> bool {
@@ -134,13 +138,13 @@ impl Balance {
         let is_free = |to: Peer| self.can_take(outlook, to, id) && !outlook.reserved.contains(&to);
         let mut places = self.groups[&id].places().iter();
         self.renumbering.targets.len() < TARGETS_MAX
-            && places.all(|it| (outlook.is_alive)(*it) && self.is_kept(*it))
+            && places.all(|it| (outlook.is_alive)(*it) && self.layout.is_kept(*it))
             && self.steps(id, number).next().is_some()
             && self.steps(id, number).all(|(_, to)| is_free(to))
     }
 
     fn expected(&self, outlook: &Outlook<'_>, peer: Peer) -> [u64; 2] {
-        let present = || self.shard(peer).map_or([0; 2], |shard| [shard.bytes, shard.units]);
+        let present = || [self.loads.shard(peer).bytes, self.loads.shard(peer).units];
         outlook.loads.get(&peer).copied().unwrap_or_else(present)
     }
 
@@ -171,15 +175,17 @@ impl Balance {
     /// member that can move to another node within its column of shards (see the parent module). The `choose` module
     /// moves the skipped members.
     fn evacuate(&mut self, outlook: &mut Outlook<'_>, moves: &mut Vec<Move>) {
-        for place in 0..self.nodes.len() {
-            let node = &self.nodes[place];
+        for place in 0..self.layout.nodes().len() {
+            let node = &self.layout.nodes()[place];
             let first = if node.drains { 0 } else { node.size };
-            for from in (first..node.shards.len() as u16).map(|number| shard_of(place, number)) {
-                let movable = self.members_of(from).filter(|(id, _)| self.may_renumber(*id));
+            for from in (first..self.loads.of_node(place).len() as u16)
+                .map(|number| shard_of(place, number))
+            {
+                let movable = self.loads.members_of(from).filter(|(id, _)| self.may_renumber(*id));
                 let found = movable
                     .take(COMPARED)
                     .find_map(|(id, _)| Some((id, self.refuge(outlook, id, from)?)));
-                let is_free = |to: Peer| !self.is_busy(to) && !outlook.reserved.contains(&to);
+                let is_free = |to: Peer| !self.loads.is_busy(to) && !outlook.reserved.contains(&to);
                 if let Some((group, to)) = found.filter(|(_, to)| is_free(*to)) {
                     self.expect(outlook, group, (from, to));
                     self.begun.insert(group);
@@ -196,17 +202,24 @@ impl Balance {
         let beside = Vec::from_iter(group.places().iter().copied().filter(|it| *it != from));
         let can_take = |peer: Peer| self.can_take(outlook, peer, id);
         let best = |place: usize| self.best_shard(place, &beside, outlook.means, can_take);
-        if !self.drains(node_of(from)) {
+        if !self.layout.drains(node_of(from)) {
             return best(node_of(from));
         }
-        let nodes = (0..self.nodes.len()).filter(|place| self.fits_node(group, from, *place));
-        let is_in_column =
-            |to| self.are_in_one_column(from, to) && can_take(to) && self.fits(id, group, from, to);
-        if self.is_kept(from) && nodes.clone().flat_map(|it| self.kept_shards(it)).any(is_in_column)
+        let nodes = (0..self.layout.nodes().len())
+            .filter(|place| self.layout.fits_node(group.places(), from, *place));
+        let is_in_column = |to| {
+            self.layout.are_in_one_column(from, to)
+                && can_take(to)
+                && self.fits(id, group, from, to)
+        };
+        if self.layout.is_kept(from)
+            && nodes.clone().flat_map(|it| self.layout.kept_shards(it)).any(is_in_column)
         {
             return None;
         }
-        let rank = |to: &Peer| (self.misfits(*to, &beside), self.pressure(*to, outlook.means));
+        let rank = |to: &Peer| {
+            (self.layout.misfits(*to, &beside), self.loads.pressure(*to, outlook.means))
+        };
         nodes.filter_map(best).filter(|to| self.may_fill(id, from, *to)).min_by_key(rank)
     }
 
@@ -234,9 +247,11 @@ impl Balance {
     /// Picks the next node in round-robin order, and assigns new shard numbers to groups on that node's overloaded
     /// shards.
     fn spread(&mut self, outlook: &mut Outlook<'_>, now: Nanos) {
-        let count = self.nodes.len();
+        let count = self.layout.nodes().len();
         let mut in_turn = (0..count).map(|step| (self.renumbering.next_node + step) % count);
-        let Some(place) = in_turn.find(|place| self.nodes[*place].size > 1) else { return };
+        let Some(place) = in_turn.find(|place| self.layout.nodes()[*place].size > 1) else {
+            return;
+        };
         self.renumbering.next_node = place + 1;
         for _ in 0..MEMBERS_AT_ONCE {
             let next = |of: usize| self.next_spread(outlook, place, of);
@@ -253,7 +268,7 @@ impl Balance {
         place: usize,
         of: usize,
     ) -> Option<(GroupId, u16)> {
-        let live = self.kept_shards(place).filter(|it| (outlook.is_alive)(*it));
+        let live = self.layout.kept_shards(place).filter(|it| (outlook.is_alive)(*it));
         let mut shards = Vec::from_iter(live.map(|peer| (peer, self.expected(outlook, peer))));
         shards.sort_unstable_by_key(|(peer, load)| (load[of], *peer));
         let mean =
@@ -266,7 +281,7 @@ impl Balance {
         // overload another shard.
         let can_give = |(peer, load): &&(Peer, [u64; 2])| {
             let rest = |(_, member)| load[of].saturating_sub(weight(member)[of]);
-            self.members_of(*peer).map(rest).all(|rest| rest > shards[0].1[of])
+            self.loads.members_of(*peer).map(rest).all(|rest| rest > shards[0].1[of])
         };
         let least = if of == UNITS { UNITS_MIN } else { 0 };
         let has_more = |from: &(Peer, [u64; 2]), to: &(Peer, [u64; 2])| {

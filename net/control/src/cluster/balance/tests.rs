@@ -147,7 +147,7 @@ impl Cluster {
         let shards = |(number, zone)| {
             let nodes = (0..self.azs.len()).filter(|node| is_in(node, zone));
             nodes
-                .filter(|node| !self.balance.drains(*node))
+                .filter(|node| !self.balance.layout.drains(*node))
                 .map(|node| shard_of(node, number))
                 .collect()
         };
@@ -155,7 +155,7 @@ impl Cluster {
     }
 
     fn weights(&self, peer: Peer, of: fn(Load) -> u64) -> Vec<u64> {
-        let members = &self.balance.shard(peer).expect("it exists").members;
+        let members = &self.balance.loads.shard(peer).members;
         members.keys().map(|id| of(self.groups[id.0 as usize].load)).collect()
     }
 
@@ -193,7 +193,7 @@ fn nodes_that_join_take_their_share_and_then_nothing_moves() {
         let mut cluster = Cluster::new(seed, azs, 2, 120, 3);
         cluster.settle();
         let newest = shard_of(azs.len() - 1, 0);
-        assert!(cluster.balance.shard(newest).is_some_and(|shard| !shard.members.is_empty()));
+        assert!(!cluster.balance.loads.shard(newest).members.is_empty());
         bytes += cluster.excessive(bytes_of, 0);
         units += cluster.excessive(units_of, 1000);
         for (at, (group, from, _)) in cluster.moved.iter().enumerate() {
@@ -215,7 +215,7 @@ fn nodes_that_join_take_their_share_and_then_nothing_moves() {
 }
 
 #[test]
-fn a_larger_node_fills_all_its_shards_and_can_be_emptied() {
+fn a_larger_node_fills_all_its_shards_and_can_be_drained() {
     let mut cluster = Cluster::new(1, &[0; 4], 2, 120, 3);
     cluster.balance.set_nodes([2, 2, 2, 4].into_iter().map(|shards| (Az(0), shards)));
     cluster.settle();
@@ -223,20 +223,20 @@ fn a_larger_node_fills_all_its_shards_and_can_be_emptied() {
     assert_eq!(cluster.balance.check_drain(3, &|_| true), Ok(()));
     cluster.balance.set_drains(&BTreeSet::from([3]));
     cluster.settle();
-    assert_eq!(cluster.balance.held_by(3, 0), (0, 0));
+    assert_eq!(cluster.balance.loads.held_by(3, 0), (0, 0));
 }
 
 #[test]
-fn a_full_disk_gets_neither_leads_nor_members() {
+fn a_full_disk_gets_neither_leaders_nor_members() {
     let (mut cluster, full) = (Cluster::new(3, &[0; 4], 1, 60, 3), shard_of(3, 0));
     for index in 0..5 {
         cluster.groups[index].places[2] = full;
         cluster.tell(index, None);
     }
-    cluster.balance.set_free_bytes(full, Some(1));
+    cluster.balance.disks.set_free_bytes(full, Some(1));
     cluster.settle();
     assert!(cluster.groups.iter().all(|group| group.leader != full));
-    assert_eq!(cluster.balance.held_by(3, 0).0, 5);
+    assert_eq!(cluster.balance.loads.held_by(3, 0).0, 5);
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn noise_in_the_load_moves_nothing() {
 }
 
 #[test]
-fn leads_are_spread_before_a_member_moves_for_them() {
+fn traffic_is_balanced_by_leader_transfers_before_any_member_moves() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(seed, &[0, 1, 2], 1, 60, 3);
         for index in 0..60 {
@@ -272,7 +272,7 @@ fn leads_are_spread_before_a_member_moves_for_them() {
 }
 
 #[test]
-fn a_shard_gives_up_its_few_leads_one_by_one() {
+fn a_shard_with_few_leaders_transfers_one_per_pass() {
     let mut cluster = Cluster::new(1, &[0, 1, 2], 1, 6, 3);
     for index in 0..6 {
         let held = &mut cluster.groups[index];
@@ -289,7 +289,7 @@ fn a_shard_gives_up_its_few_leads_one_by_one() {
 }
 
 #[test]
-fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanwhile() {
+fn a_drain_sends_each_shard_one_replica_at_a_time_and_no_rebalancing_runs_meanwhile() {
     for seed in 0..30 {
         let azs: &[u16] =
             [&[0, 1, 2, 1][..], &[0, 0, 0, 0, 0], &[0, 1, 2, 0, 1, 2]][seed as usize % 3];
@@ -316,21 +316,24 @@ fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanw
                 cluster.tell(group.0 as usize, None);
             }
         }
-        assert!(under_way.is_empty() && cluster.balance.held_by(1, 0) == (0, 0), "seed {seed}");
+        assert!(
+            under_way.is_empty() && cluster.balance.loads.held_by(1, 0) == (0, 0),
+            "seed {seed}"
+        );
         assert!(cluster.groups.iter().all(|group| node_of(group.leader) != 1));
         // After its drain is cancelled, the node gets its share again.
         cluster.balance.set_drains(&BTreeSet::new());
         cluster.settle();
-        assert!(cluster.balance.held_by(1, 0).0 > 0);
+        assert!(cluster.balance.loads.held_by(1, 0).0 > 0);
     }
 }
 
 #[test]
-fn what_cannot_be_emptied_is_refused_by_name() {
+fn a_drain_without_a_destination_fails_with_its_cause() {
     let check_drain = |azs: &[u16], room: Option<u64>, dead: &[usize]| {
         let mut cluster = Cluster::new(7, azs, 1, 12, 3);
         for node in 0..azs.len() {
-            cluster.balance.set_free_bytes(shard_of(node, 0), room);
+            cluster.balance.disks.set_free_bytes(shard_of(node, 0), room);
         }
         cluster.balance.check_drain(1, &|peer| !dead.contains(&node_of(peer)))
     };
@@ -362,7 +365,7 @@ fn the_choice_of_a_surplus_member_does_not_depend_on_the_previous_choice() {
 }
 
 #[test]
-fn who_is_one_too_many_shares_a_zone_or_is_to_go() {
+fn the_surplus_member_is_one_that_shares_a_zone_or_is_on_a_draining_node() {
     let seat = |node, number| Seat { peer: shard_of(node, 0), number };
     let mut balance = Balance::default();
     let nodes = |azs: &'static [u16]| azs.iter().map(|az| (Az(*az), 1));
@@ -370,7 +373,11 @@ fn who_is_one_too_many_shares_a_zone_or_is_to_go() {
     let seats = [seat(0, 1), seat(1, 2), seat(2, 3), seat(3, 4)];
     assert_eq!(balance.leaver(GroupId(1), &seats), Some(shard_of(1, 0)), "the older one of AZ 1");
     balance.set_drains(&BTreeSet::from([0, 3]));
-    assert_eq!(balance.leaver(GroupId(1), &seats), Some(shard_of(3, 0)), "it came too late");
+    assert_eq!(
+        balance.leaver(GroupId(1), &seats),
+        Some(shard_of(3, 0)),
+        "only members in the shared zone are candidates"
+    );
     balance.set_nodes(nodes(&[0, 0, 0, 0]));
     balance.set_drains(&BTreeSet::from([2]));
     assert_eq!(balance.leaver(GroupId(1), &seats), Some(shard_of(2, 0)));

@@ -103,8 +103,10 @@ impl Placement {
         creations: &Creations,
         place: usize,
     ) -> Result<(), Rejected> {
-        let held =
-            self.held_by(place).filter(|(group, _)| !creations.is_being_deleted(catalog, *group));
+        let held = self
+            .groups
+            .held_by(place)
+            .filter(|(group, _)| !creations.is_being_deleted(catalog, *group));
         let (mut reported, mut unreported) = (0, 0);
         for (_, is_reported) in held {
             *(if is_reported { &mut reported } else { &mut unreported }) += 1;

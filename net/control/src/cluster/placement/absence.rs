@@ -65,6 +65,27 @@ pub struct Absences {
 }
 
 impl Absences {
+    /// Starts and ends rebuild delays, during which groups wait for their absent members. A delay includes the time for
+    /// which the absent member's shard was already unreachable. So a change of the system group's leader does not
+    /// restart the delay. Returns the groups whose delays have ended.
+    pub(super) fn advance(
+        &mut self,
+        now: Nanos,
+        missed_nanos: impl Fn(Peer) -> u64,
+    ) -> Vec<GroupId> {
+        self.now = now;
+        self.driveless.retain(|_, (_, until)| now < *until);
+        for (group, stand_in, absent) in std::mem::take(&mut self.untimed) {
+            let delay_nanos = self.rebuild_after_nanos.unwrap_or(0);
+            let end = now + delay_nanos.saturating_sub(missed_nanos(absent));
+            self.forget(group);
+            self.delays.insert(group, (stand_in, end));
+            self.timers.insert((end, group));
+        }
+        let ended = self.timers.extract_if(..=(now, GroupId(u64::MAX)), |_| true);
+        ended.map(|(_, group)| group).collect()
+    }
+
     pub fn note_driveless(&mut self, peer: Peer, now: Nanos) {
         self.driveless.entry(peer).or_insert((now, now)).1 = now + DRIVELESS_NANOS;
     }
@@ -109,31 +130,12 @@ pub(super) fn misses(report: &GroupReport, is_meant: impl Fn(&Member) -> bool) -
 }
 
 impl Placement {
-    /// Starts and ends rebuild delays, during which groups wait for their absent members. A delay includes the time for
-    /// which the absent member's shard was already unreachable. So a change of the system group's leader does not
-    /// restart the delay.
-    pub(super) fn time_absences(&mut self, now: Nanos, missed_nanos: impl Fn(Peer) -> u64) {
-        let absences = &mut self.absences;
-        absences.now = now;
-        absences.driveless.retain(|_, (_, until)| now < *until);
-        for (group, stand_in, absent) in std::mem::take(&mut absences.untimed) {
-            let delay_nanos = absences.rebuild_after_nanos.unwrap_or(0);
-            let end = now + delay_nanos.saturating_sub(missed_nanos(absent));
-            absences.forget(group);
-            absences.delays.insert(group, (stand_in, end));
-            absences.timers.insert((end, group));
-        }
-        let ended = absences.timers.extract_if(..=(now, GroupId(u64::MAX)), |_| true);
-        self.unchecked
-            .extend(ended.map(|(_, group)| group).filter(|id| self.groups.contains_key(id)));
-    }
-
     /// Whether groups wait for this shard to return when it is silent, instead of rebuilding its members elsewhere at
     /// once.
     fn may_return(&self, peer: Peer) -> bool {
         let has_delay = self.absences.rebuild_after_nanos.is_some();
-        let stays = self.balance.is_kept(peer) && !self.balance.drains(node_of(peer));
-        self.is_in_maintenance(peer) || (has_delay && stays)
+        let stays = self.balance.layout.is_kept(peer) && !self.balance.layout.drains(node_of(peer));
+        self.maintenance.covers(peer, &self.balance.layout) || (has_delay && stays)
     }
 
     /// Whether a member that is about to lose its vote stays in the group without a vote (is *demoted* to a learner),
@@ -158,11 +160,11 @@ impl Placement {
     /// Whether the member is a learner (a member without a vote) whose promotion would give the group its third voter
     /// with the data. The member's node and zone must also satisfy the placement rules.
     fn would_complete(&self, configuration: &Configuration, member: &Member) -> bool {
-        configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
+        configuration.is_learner(member.id) && !self.health.is_gone(member.peer) && {
             let storage = storage_replicas(configuration);
             storage.len() == MEMBERS_WANTED - 1
-                && self.fits_beside(member.peer, &storage, self.balance.zone_rule())
-                && !self.would_be_third_in_zone(configuration, member)
+                && self.health.fits_beside(member.peer, &storage, self.balance.layout.zone_rule())
+                && !self.balance.layout.would_be_third_in_zone(configuration, member)
         }
     }
 
@@ -184,13 +186,13 @@ impl Placement {
         let mut members = configuration.members().iter();
         let demoted = members.find(|member| self.would_complete(configuration, member))?;
         let peer = demoted.peer;
-        if self.balance.drains(node_of(peer))
-            || self.balance.is_full(peer) && !self.is_stalled(peer)
+        if self.balance.layout.drains(node_of(peer))
+            || self.balance.disks.is_full(peer) && !self.health.is_stalled(peer)
         {
             return None;
         }
         self.set_spare(id, None);
-        if self.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
+        if self.health.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
             // The absent member has returned, so give it its vote back. Most returning members only need to catch up
             // from the log. So send the order directly, instead of returning `Next::Promote`, which would wait until
             // the shard rebuilds no other replica.
@@ -201,14 +203,16 @@ impl Placement {
         // healthy. Otherwise only one healthy copy is left, and the rebuild begins after `DOUBT_NANOS`.
         let is_storage = |it: &Member| it.role == MemberRole::Storage;
         let is_unfit = |it: &Member| {
-            self.is_stalled(it.peer) || self.is_stalled(peer) && self.balance.is_full(it.peer)
+            self.health.is_stalled(it.peer)
+                || self.health.is_stalled(peer) && self.balance.disks.is_full(it.peer)
         };
         let is_in_doubt = report.marks.is_incomplete()
             || misses(&report, is_storage)
             || voters.iter().any(|it| is_storage(it) && is_unfit(it));
-        let is_drained =
-            |it: &Member| self.balance.drains(node_of(it.peer)) || !self.balance.is_kept(it.peer);
-        let waits = self.is_in_maintenance(peer)
+        let is_drained = |it: &Member| {
+            self.balance.layout.drains(node_of(it.peer)) || !self.balance.layout.is_kept(it.peer)
+        };
+        let waits = self.maintenance.covers(peer, &self.balance.layout)
             || (self.may_return(peer)
                 && !voters.iter().any(is_drained)
                 && !report.marks.split_waits()
@@ -223,13 +227,5 @@ impl Placement {
         let now = self.absences.now;
         let since = *self.absences.doubts.entry(id).or_insert(now);
         (now.since(since) < DOUBT_NANOS).then_some(Next::Wait)
-    }
-
-    /// Returns the action that copies the group's data to a voter that has only the log. None if no such voter is on a
-    /// working shard. The action needs no new member, so it is possible even if no shard can take one.
-    pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
-        let log =
-            voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;
-        Some(Next::Promote(log.id, log.peer))
     }
 }

@@ -23,37 +23,32 @@ const AGAIN_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
 /// The children of splits that wait for a leader transfer.
 #[derive(Debug, Default)]
-pub(super) struct SplitTransfers {
+pub(crate) struct SplitTransfers {
     groups: VecDeque<GroupId>,
     /// When the transfer for the first group in the queue is abandoned.
     until: Option<Nanos>,
     again_at: Nanos,
 }
 
-impl Placement {
+impl SplitTransfers {
     /// Queues a leader transfer for the child of a split. It is called once the system group has stored the child's
     /// partition record.
-    pub(crate) fn queue_split_transfer(&mut self, child: GroupId) {
-        self.split_transfers.groups.push_back(child);
+    pub(crate) fn push(&mut self, child: GroupId) {
+        self.groups.push_back(child);
     }
+}
 
-    pub(super) fn uncount_leader(&mut self, leader: Peer) {
-        let leads = self.leads.get_mut(&leader).expect("every lead was counted");
-        *leads -= 1;
-        if *leads == 0 {
-            self.leads.remove(&leader);
-        }
-    }
-
+impl Placement {
     /// Returns the shard to which `leader` should transfer the group's leadership. A candidate must have the data, and
     /// its shard must respond. Its zone must also have the same rank as the zone of `leader` in the operator's list of
     /// preferred zones for leaders. The candidate whose shard leads the fewest groups wins. Returns None unless that
     /// shard leads at least two groups fewer than `leader` does.
     fn less_busy_leader(&self, leader: Peer, report: &GroupReport) -> Option<Peer> {
-        let leads = |peer: Peer| self.leads.get(&peer).copied().unwrap_or(0);
+        let leads = |peer: Peer| self.groups.led_by(peer);
         let members = report.at.configuration.members().iter();
         let able = members.filter(|member| member.role == MemberRole::Storage);
-        let able = able.map(|member| member.peer).filter(|peer| self.responsive.contains(peer));
+        let able =
+            able.map(|member| member.peer).filter(|peer| self.health.responsive.contains(peer));
         let rank = |peer| self.leader_rank(report.group, peer);
         let able = able.filter(|peer| rank(*peer) == rank(leader));
         let idlest = able.min_by_key(|peer| (leads(*peer), *peer))?;

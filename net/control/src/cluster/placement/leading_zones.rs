@@ -20,7 +20,7 @@ use forebay_core::paxos::{Az, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
-use super::{Next, Placement, node_of};
+use super::{Health, Next, Placement, node_of};
 
 /// How long a shard that has recovered from a failure must wait before leaders move back to it: the wait after its
 /// first failure, and the longest wait after repeated failures.
@@ -77,6 +77,25 @@ struct Failure {
 pub(super) struct Failures(BTreeMap<Peer, Failure>);
 
 impl Failures {
+    /// Tracks the waiting period that a shard must pass after a failure before it gets leaders back. Restarts that
+    /// period for each shard that is not working, and ends the periods that have elapsed. Returns whether any has ended.
+    pub(super) fn advance(&mut self, now: Nanos, health: &Health, haste: u64) -> bool {
+        for peer in health.shards() {
+            if !health.is_working(peer) {
+                self.note(peer, now);
+            }
+        }
+        let mut has_ended = false;
+        self.0.retain(|_, it| now.since(it.seen_at) < it.wait_nanos + FORGIVEN_NANOS);
+        for failure in self.0.values_mut().filter(|it| !it.is_over) {
+            if now.since(failure.seen_at) * haste >= failure.wait_nanos {
+                failure.is_over = true;
+                has_ended = true;
+            }
+        }
+        has_ended
+    }
+
     fn note(&mut self, peer: Peer, now: Nanos) {
         let wait_nanos = match self.0.get(&peer) {
             None => WAIT_NANOS.0,
@@ -95,44 +114,21 @@ impl Placement {
     pub(crate) fn set_leading_zones(&mut self, zones: LeadingZones) {
         if zones != self.leading_zones {
             self.leading_zones = zones;
-            self.all_from = Some(GroupId(0));
+            self.agenda.add_all();
         }
-    }
-
-    /// Records which table the group belongs to, so that the table's preferred zones for leaders apply to the group.
-    pub(crate) fn set_table(&mut self, group: GroupId, table: TableId) {
-        self.groups.entry(group).and_modify(|it| it.table = Some(table));
     }
 
     /// The position of the shard's zone in the list of zones that are preferred for the group's leader; 0 is the most
     /// preferred.
     pub(crate) fn leader_rank(&self, id: GroupId, peer: Peer) -> usize {
-        let az = self.nodes.get(node_of(peer)).map(|node| node.az).unwrap_or_default();
+        let az = self.health.nodes.get(node_of(peer)).map(|node| node.az).unwrap_or_default();
         self.leading_zones.rank(self.groups.get(&id).and_then(|it| it.table), az)
-    }
-
-    /// Tracks the waiting period that a shard must pass after a failure before it gets leaders back. Restarts that
-    /// period for each shard that is not working, and ends the periods that have elapsed. Runs after a liveness check.
-    pub(super) fn time_failures(&mut self, shards: impl Iterator<Item = Peer>, now: Nanos) {
-        for peer in shards {
-            if !self.is_working(peer) {
-                self.failures.note(peer, now);
-            }
-        }
-        let haste = self.haste();
-        self.failures.0.retain(|_, it| now.since(it.seen_at) < it.wait_nanos + FORGIVEN_NANOS);
-        for failure in self.failures.0.values_mut().filter(|it| !it.is_over) {
-            if now.since(failure.seen_at) * haste >= failure.wait_nanos {
-                failure.is_over = true;
-                self.all_from = Some(GroupId(0));
-            }
-        }
     }
 
     /// Notes that the group's leadership has passed from one shard to another. If it has passed to a less preferred
     /// zone, that counts as a failure of the old leader's shard.
     pub(super) fn note_new_leader(&mut self, id: GroupId, from: Peer, to: Peer) {
-        if let Some(now) = self.checked_at
+        if let Some(now) = self.health.checked_at
             && self.leader_rank(id, to) > self.leader_rank(id, from)
         {
             self.failures.note(from, now);
@@ -143,7 +139,7 @@ impl Placement {
     pub(super) fn next_leader(&self, id: GroupId) -> Option<Next> {
         let (leader, report) = self.groups[&id].report.as_ref()?;
         let rank = self.leader_rank(id, *leader);
-        if rank == 0 || report.marks.is_changing() || self.is_dead(*leader) {
+        if rank == 0 || report.marks.is_changing() || self.health.is_dead(*leader) {
             return None;
         }
         let configuration = &report.at.configuration;
@@ -160,12 +156,13 @@ impl Placement {
         // Avoid a candidate that has a broken link to another member. A leader that cannot reach a member transfers its
         // leadership to a replica that can, so the move would soon be undone.
         let is_cut = |peer: Peer| {
-            let others = configuration.voters().map(|it| it.peer).filter(|it| self.is_working(*it));
+            let others =
+                configuration.voters().map(|it| it.peer).filter(|it| self.health.is_working(*it));
             let mut links = others.flat_map(|other| [(peer, other), (other, peer)]);
-            links.any(|link| self.cuts.contains_key(&link))
+            links.any(|link| self.health.cuts.contains_key(&link))
         };
         let to = peers.filter(is_better).min_by_key(|peer| {
-            (is_cut(*peer), self.leader_rank(id, *peer), self.leads.get(peer), *peer)
+            (is_cut(*peer), self.leader_rank(id, *peer), self.groups.led_by(*peer), *peer)
         })?;
         if is_cut(to) {
             return Some(Next::Wait);
@@ -175,10 +172,10 @@ impl Placement {
     }
 
     fn is_fit_to_lead(&self, peer: Peer) -> bool {
-        self.is_working(peer)
+        self.health.is_working(peer)
             && self.failures.is_steady(peer)
             && self.balance.takes_members(peer)
-            && !self.is_in_maintenance(peer)
+            && !self.maintenance.covers(peer, &self.balance.layout)
     }
 }
 

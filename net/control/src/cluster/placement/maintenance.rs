@@ -3,34 +3,39 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 
 use super::{Placement, node_of};
+use crate::cluster::balance::Layout;
 
-impl Placement {
-    /// Sets the nodes in maintenance and the end times, by node index.
-    pub(crate) fn set_maintenance(&mut self, until: BTreeMap<usize, Nanos>) {
-        self.maintenance = until;
-        self.all_from = Some(GroupId(0));
-    }
+/// The end of each node's maintenance, by node index.
+#[derive(Debug, Default)]
+pub struct Maintenance(BTreeMap<usize, Nanos>);
 
+impl Maintenance {
     /// The indexes of the nodes in maintenance, with the end times.
-    pub fn maintenance(&self, now: Nanos) -> impl Iterator<Item = (usize, Nanos)> {
-        let all = self.maintenance.iter().map(|(place, until)| (*place, *until));
+    pub fn nodes(&self, now: Nanos) -> impl Iterator<Item = (usize, Nanos)> {
+        let all = self.0.iter().map(|(place, until)| (*place, *until));
         all.filter(move |(_, until)| now < *until)
     }
 
-    pub(super) fn expire_maintenance(&mut self, now: Nanos) {
-        if self.maintenance.values().any(|until| *until <= now) {
-            self.set_maintenance(self.maintenance(now).collect());
-        }
+    /// Removes the nodes whose maintenance has ended. Returns whether there were any.
+    pub(super) fn expire(&mut self, now: Nanos) -> bool {
+        self.0.extract_if(.., |_, until| *until <= now).count() > 0
     }
 
     /// Whether the shard's node is in maintenance. False if the node is also being drained, because its members must
     /// then leave anyway.
-    pub(super) fn is_in_maintenance(&self, peer: Peer) -> bool {
-        self.maintenance.contains_key(&node_of(peer)) && !self.balance.drains(node_of(peer))
+    pub(super) fn covers(&self, peer: Peer, layout: &Layout) -> bool {
+        self.0.contains_key(&node_of(peer)) && !layout.drains(node_of(peer))
+    }
+}
+
+impl Placement {
+    /// Sets the nodes in maintenance and the end times, by node index.
+    pub(crate) fn set_maintenance(&mut self, until: BTreeMap<usize, Nanos>) {
+        self.maintenance = Maintenance(until);
+        self.agenda.add_all();
     }
 }

@@ -25,12 +25,12 @@ use std::collections::BTreeMap;
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
-use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
+use forebay_core::paxos::{Member, MemberId, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
-use super::{Group, MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
-use crate::cluster::balance::{Load, Move, PassInput, Seat, ZoneRule};
+use super::{Group, GroupTable, MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
+use crate::cluster::balance::{Balance, Disk, Load, Move, PassInput, Seat, ZoneRule};
 use crate::cluster::nodes::topology::node_of;
 
 /// How long nodes and links must be stable before members and leaders are rebalanced.
@@ -61,9 +61,9 @@ pub struct Moved {
 
 /// The state of replica moves.
 #[derive(Debug, Default)]
-pub(super) struct Moving {
+pub struct Moving {
     /// False on a standalone node.
-    is_possible: bool,
+    pub(super) is_possible: bool,
     /// Whether automatic rebalancing is enabled.
     balances: bool,
     /// The factor by which simulations shorten the delays before rebalancing.
@@ -79,6 +79,55 @@ pub(super) struct Moving {
 }
 
 impl Moving {
+    /// Lets members move between nodes, and sets whether they are rebalanced automatically.
+    pub(crate) fn enable(&mut self, balances: bool) {
+        (self.is_possible, self.balances) = (true, balances);
+    }
+
+    /// The member moves in progress.
+    pub fn under_way(&self) -> impl Iterator<Item = (GroupId, UnderWay)> {
+        self.under_way.iter().map(|(id, under_way)| (*id, *under_way))
+    }
+
+    /// Divides the delays before rebalancing by `factor`, for simulations.
+    pub fn hasten(&mut self, factor: u64) {
+        self.haste = factor;
+    }
+
+    /// The factor by which the delays before rebalancing are divided, as set by [`Moving::hasten`].
+    pub(super) fn haste(&self) -> u64 {
+        self.haste.max(1)
+    }
+
+    /// The counts of the moves that have completed since this shard became the system group's leader.
+    pub fn moved(&self) -> Moved {
+        self.moved
+    }
+
+    /// Updates the group's move in progress from its newest report.
+    pub(super) fn note_report(&mut self, id: GroupId, groups: &mut GroupTable, balance: &Balance) {
+        let Some(group) = groups.get_mut(&id) else { return };
+        let Some((_, report)) = &group.report else { return };
+        let configuration = &report.at.configuration;
+        let members = configuration.members();
+        let newest = members.iter().max_by_key(|member| member.number);
+        let is_moving = members.len() > MEMBERS_WANTED;
+        // A voter without the data is part of a repair, not of a move: it replaces a lost member, or votes in place of
+        // one in maintenance.
+        let is_healing = configuration.voters().any(|member| member.role == MemberRole::Log);
+        if let Some(newest) = newest.filter(|_| is_moving && !is_healing) {
+            let (from, to, since) = (group.leaves, newest.peer, self.now);
+            self.under_way.entry(id).or_insert(UnderWay { from, to, since });
+        } else if group.spare.is_none() {
+            group.leaves = None;
+            let moved = self.under_way.remove(&id);
+            if moved.is_some_and(|moved| members.iter().any(|member| member.peer == moved.to)) {
+                self.moved.members += 1;
+                self.moved.bytes += balance.load(id).bytes;
+            }
+        }
+    }
+
     /// Forgets the move of a group that no longer exists.
     pub(super) fn forget(&mut self, id: GroupId) {
         self.under_way.remove(&id);
@@ -92,31 +141,6 @@ fn is_healthy(report: &GroupReport) -> bool {
 }
 
 impl Placement {
-    /// Lets members move between nodes, and sets whether they are rebalanced automatically.
-    pub(crate) fn enable_moves(&mut self, balances: bool) {
-        (self.moving.is_possible, self.moving.balances) = (true, balances);
-    }
-
-    #[cfg(test)]
-    pub(super) fn moves(&self) -> bool {
-        self.moving.is_possible
-    }
-
-    /// The member moves in progress.
-    pub fn under_way(&self) -> impl Iterator<Item = (GroupId, UnderWay)> {
-        self.moving.under_way.iter().map(|(id, under_way)| (*id, *under_way))
-    }
-
-    /// Divides the delays before rebalancing by `factor`, for simulations.
-    pub fn hasten(&mut self, factor: u64) {
-        self.moving.haste = factor;
-    }
-
-    /// The factor by which the delays before rebalancing are divided, as set by [`Placement::hasten`].
-    pub(super) fn haste(&self) -> u64 {
-        self.moving.haste.max(1)
-    }
-
     /// Whether the node with the index `place` can give up its shards whose numbers are `number` or higher. There are
     /// three conditions. First, those shards hold no member. Second, it is known for every group whether it has a
     /// member on the node. That is unknown while a group's membership is unreported or changing. Third, every group has
@@ -128,47 +152,24 @@ impl Placement {
         number: u16,
         is_being_deleted: impl Fn(GroupId) -> bool,
     ) -> bool {
-        self.members_from(place, number) == 0
+        self.groups.members_from(place, number) == 0
             // **Rule (trimming).** A removed replica's files must stay until three members of its group have the data
             // again. The shards that are being given up may still hold such files, so wait until no group lacks a
             // replica.
-            && self.groups_rebuilding().all(&is_being_deleted)
-            && self.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
+            && self.groups.rebuilding(&self.health).all(&is_being_deleted)
+            && self.groups.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
     }
 
     /// Returns how many members the node with the index `place` has on its shards whose numbers are `number` or higher,
     /// and the size of their data in bytes.
     pub fn left_on(&self, place: usize, number: u16) -> (u64, u64) {
-        let members = self.members_from(place, number);
-        let (_, stay) = self.balance.held_by(place, number);
+        let members = self.groups.members_from(place, number);
+        let (_, stay) = self.balance.loads.held_by(place, number);
         let is_here = |from: Peer| node_of(from) == place && from.shard().0 >= number;
         let leaves = |moved: &&UnderWay| moved.from.is_some_and(is_here);
         let under_way = self.moving.under_way.iter().filter(|(_, moved)| leaves(moved));
         let leave: u64 = under_way.map(|(id, _)| self.balance.load(*id).bytes).sum();
         (members.into(), stay + leave)
-    }
-
-    /// The groups for which a drain waits, because the drained node's files may still be one of their three copies of
-    /// the data. If the draining node is down, or its disk is full or hangs, its members are removed before their
-    /// replacements have the data. Nothing records which groups had a member on that node. So the result has every
-    /// group in which fewer than three members have the data. A member whose shard is down or stalled does not count,
-    /// because it may never return (**Rule (evidence)**).
-    pub fn groups_rebuilding(&self) -> impl Iterator<Item = GroupId> {
-        let is_rebuilding = |group: &Group| {
-            // A group that has not reported to this leader of the system group may lack a replica too.
-            let Some((_, report)) = &group.report else { return true };
-            let has_copy =
-                |it: &&Member| it.role == MemberRole::Storage && self.is_working(it.peer);
-            report.at.configuration.members().iter().filter(has_copy).count() < MEMBERS_WANTED
-        };
-        // While all shards with members work, the result needs no pass over all groups.
-        let all_work =
-            self.load.iter().all(|(peer, members)| *members == 0 || self.is_working(*peer));
-        let ids = match all_work {
-            true => Vec::from_iter(self.lacking.union(&self.unreported).copied()),
-            false => Vec::from_iter(self.groups.keys().copied()),
-        };
-        ids.into_iter().filter(move |id| self.groups.get(id).is_some_and(is_rebuilding))
     }
 
     /// Whether the group's rebuild cannot proceed now: the group has no leader or no quorum, or no shard can take the
@@ -180,7 +181,7 @@ impl Placement {
             return true;
         };
         let configuration = &report.at.configuration;
-        let is_alive = |it: &Member| self.is_working(it.peer);
+        let is_alive = |it: &Member| self.health.is_working(it.peer);
         let alive = Vec::from_iter(configuration.voters().copied().filter(is_alive));
         let has_destination = spare.is_some()
             || self.awaits_sizes(id)
@@ -199,17 +200,10 @@ impl Placement {
         (drive, free_bytes, drive_bytes): (u16, Option<u64>, Option<u64>),
         loads: &[GroupLoad],
     ) {
-        self.balance.set_drive(from, drive);
-        self.balance.set_free_bytes(from, free_bytes);
-        self.balance.set_drive_bytes(from, drive_bytes);
+        self.balance.disks.set(from, Disk { drive, free_bytes, drive_bytes });
         for GroupLoad { group, bytes, units } in loads {
             self.balance.weigh(*group, Load { bytes: *bytes, units: *units });
         }
-    }
-
-    /// The counts of the moves that have completed since this shard became the system group's leader.
-    pub fn moved(&self) -> Moved {
-        self.moving.moved
     }
 
     /// Tells the balancer which shards will hold the group's members once its moves are done.
@@ -231,7 +225,7 @@ impl Placement {
         // rebuild may fill the disk only up to `FILL_PERCENT_MAX`. Otherwise choose the first member with that role.
         let reserves = |it: &&Member| {
             let near = configuration.voters().filter(|other| other.az == it.az);
-            let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
+            let shares_zone = self.balance.layout.zone_rule() != ZoneRule::Any && near.count() > 1;
             !configuration.is_learner(it.id) && (shares_zone || self.replaces_stalled(id, None))
         };
         let copies = logs.clone().find(reserves).or_else(|| logs.next());
@@ -264,30 +258,6 @@ impl Placement {
         self.balance.set_stand_in(id, has_stand_in);
     }
 
-    /// Updates the group's move in progress from its newest report.
-    pub(super) fn note_move(&mut self, id: GroupId) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        let Some((_, report)) = &group.report else { return };
-        let configuration = &report.at.configuration;
-        let members = configuration.members();
-        let newest = members.iter().max_by_key(|member| member.number);
-        let is_moving = members.len() > MEMBERS_WANTED;
-        // A voter without the data is part of a repair, not of a move: it replaces a lost member, or votes in place of
-        // one in maintenance.
-        let is_healing = configuration.voters().any(|member| member.role == MemberRole::Log);
-        if let Some(newest) = newest.filter(|_| is_moving && !is_healing) {
-            let (from, to, since) = (group.leaves, newest.peer, self.moving.now);
-            self.moving.under_way.entry(id).or_insert(UnderWay { from, to, since });
-        } else if group.spare.is_none() {
-            group.leaves = None;
-            let moved = self.moving.under_way.remove(&id);
-            if moved.is_some_and(|moved| members.iter().any(|member| member.peer == moved.to)) {
-                self.moving.moved.members += 1;
-                self.moving.moved.bytes += self.balance.load(id).bytes;
-            }
-        }
-    }
-
     /// Asks the balancer for the next moves of members and leaders, and starts them.
     pub(super) fn move_next(
         &mut self,
@@ -301,10 +271,10 @@ impl Placement {
             return;
         }
         let changed_at = *self.moving.changed_at.get_or_insert(now);
-        let since = |at: Nanos| now.since(at) * self.haste();
+        let since = |at: Nanos| now.since(at) * self.moving.haste();
         let is_calm = since(changed_at) >= CALM_NANOS && since(began_at) >= FIRST_NANOS;
-        let responsive = &self.responsive;
-        let is_settled = is_calm && self.lacking.is_empty();
+        let responsive = &self.health.responsive;
+        let is_settled = is_calm && self.groups.lacking().is_empty();
         let balances = is_settled && self.moving.balances;
         // A group with two voters in one zone is spread again even if automatic rebalancing is off.
         let spreads = is_settled;
@@ -326,7 +296,7 @@ impl Placement {
                 }
                 Move::Member { group: id, from, to } => {
                     let is_occupied = self.is_occupied(id, to);
-                    let az = self.nodes[node_of(to)].az;
+                    let az = self.health.nodes[node_of(to)].az;
                     let Some(group) = self.groups.get_mut(&id).filter(|_| !is_occupied) else {
                         continue;
                     };
@@ -336,28 +306,19 @@ impl Placement {
                     self.set_spare(id, Some(spare));
                     let under_way = UnderWay { from: Some(from), to, since: now };
                     self.moving.under_way.insert(id, under_way);
-                    self.unchecked.insert(id);
+                    self.agenda.add(id);
                 }
             }
         }
-    }
-
-    /// Finds a member whose recorded zone is outdated, because its node has changed its zone. Returns the member's id
-    /// and the new zone.
-    pub(super) fn in_another_zone(&self, members: &[Member]) -> Option<(MemberId, Az)> {
-        members.iter().filter(|_| self.moving.is_possible).find_map(|member| {
-            let node = self.nodes.get(node_of(member.peer)).filter(|node| node.shards > 0)?;
-            (node.az != member.az).then_some((member.id, node.az))
-        })
     }
 
     /// The next action for a group that lacks no voter. It gives the data to a voter that has only the log, or else
     /// takes the next step of a replica move, if one is planned or in progress.
     pub(super) fn next_of_complete(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
-        let (leader, report) = group.report.expect("it was decided by it");
+        let (leader, report) = group.report.expect("only a reported group gets orders");
         let (slot, configuration) = (report.at.slot, &report.at.configuration);
-        let is_responsive = |member: &&Member| self.responsive.contains(&member.peer);
+        let is_responsive = |member: &&Member| self.health.responsive.contains(&member.peer);
         let log =
             voters.iter().find(|member| member.role == MemberRole::Log && is_responsive(member));
         if let Some(log) = log {
@@ -368,7 +329,7 @@ impl Placement {
         if let Some(learner) = learner {
             self.set_spare(id, None);
             if !self.balance.takes_members(learner.peer)
-                || self.would_be_third_in_zone(configuration, learner)
+                || self.balance.layout.would_be_third_in_zone(configuration, learner)
             {
                 let order = MemberStep::Remove { group: id, slot, member: learner.id };
                 return Next::Order(leader, order, RETRY_NANOS);
@@ -376,7 +337,7 @@ impl Placement {
             if planted::has(Bug::RemoveNeeded) {
                 return self.next_leaver(id, voters);
             }
-            let goes_on = is_healthy(&report) && self.responsive.contains(&learner.peer);
+            let goes_on = is_healthy(&report) && self.health.responsive.contains(&learner.peer);
             return if goes_on { Next::Promote(learner.id, learner.peer) } else { Next::Nothing };
         }
         if voters.len() > MEMBERS_WANTED {
@@ -387,7 +348,7 @@ impl Placement {
             let mut staying = voters.iter().filter(|member| Some(member.peer) != group.leaves);
             let is_there = staying.any(|member| node_of(member.peer) == node_of(spare.peer));
             let goes = !self.balance.takes_members(spare.peer);
-            let is_free = self.responsive.contains(&spare.peer) && !is_there && !goes;
+            let is_free = self.health.responsive.contains(&spare.peer) && !is_there && !goes;
             spare.moves && is_free && is_healthy(&report)
         });
         self.set_spare(id, spare);
@@ -407,7 +368,7 @@ impl Placement {
     /// voter, or first transfers the leadership if that voter leads.
     fn next_leaver(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
-        let (leader, report) = group.report.expect("it was decided by it");
+        let (leader, report) = group.report.expect("only a reported group gets orders");
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let seats: Vec<Seat> = voters.iter().map(seat).collect();
         let planned = group.leaves.filter(|peer| seats.iter().any(|seat| seat.peer == *peer));
@@ -420,16 +381,16 @@ impl Placement {
             return Next::Order(leader, order, RETRY_NANOS);
         }
         let leads = |member: &&Member| {
-            let leads = self.leads.get(&member.peer).copied().unwrap_or(0);
+            let leads = self.groups.led_by(member.peer);
             let rank = self.leader_rank(id, member.peer);
-            (self.balance.drains(node_of(member.peer)), rank, leads, member.peer)
+            (self.balance.layout.drains(node_of(member.peer)), rank, leads, member.peer)
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
-        let heir = heirs.min_by_key(leads).expect("there are four");
+        let heir = heirs.min_by_key(leads).expect("the group has four voters");
         // Remember that the current leader is the member to remove. Otherwise the member to remove would be chosen
         // again after the leader transfer. Other groups' moves change the shards' loads meanwhile, so that choice could
         // fall on the new leader, and need another transfer.
-        self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
+        self.groups.get_mut(&id).expect("it was read above").leaves = Some(leader);
         let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
         Next::Order(leader, order, RETRY_NANOS)
     }

@@ -15,19 +15,8 @@ use crate::cluster::balance::ZoneRule;
 impl Placement {
     /// Sets up placement for a standalone node with this many shards.
     pub(crate) fn set_standalone(&mut self, shards: u16) {
-        self.nodes = vec![Node { az: Az(0), shards }];
+        self.health.nodes = vec![Node { az: Az(0), shards }];
         self.balance.set_nodes([(Az(0), shards)].into_iter());
-    }
-
-    fn members_on(&self, peer: Peer) -> u32 {
-        self.load.get(&peer).copied().unwrap_or(0)
-    }
-
-    /// The number of members that the node with the index `place` has on its shards whose numbers are `number` or
-    /// higher. Members that are still being created count too.
-    pub(super) fn members_from(&self, place: usize, number: u16) -> u32 {
-        let shards = peer_of(place, ShardId(number))..peer_of(place + 1, ShardId(0));
-        self.load.range(shards).map(|(_, members)| members).sum()
     }
 
     /// The best shard for a new member of the group, and its zone. `dead` is the member to replace, if it is still
@@ -59,9 +48,12 @@ impl Placement {
         limits_space: bool,
     ) -> Option<(Peer, Az)> {
         let is_shared = |az: Az| left.iter().any(|member| member.az == az);
-        let rule = self.zone_rule_of(id);
+        let rule = self.zones.rule_of(id, &self.balance.layout);
         let is_pair = |az: Az| rule == ZoneRule::Pairs && is_shared(az);
-        let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
+        let (beside, means) = (
+            Vec::from_iter(left.iter().map(|it| it.peer)),
+            self.balance.loads.means(&self.balance.layout),
+        );
         let replaces_stalled = self.replaces_stalled(id, dead);
         let shard_on = |place: usize| {
             // Some rebuilds may fill a disk only up to `FILL_PERCENT_MAX`: those that replace a member whose disk is
@@ -69,7 +61,7 @@ impl Placement {
             // small, and all other groups depend on it.
             let is_limited = limits_space
                 && id != GroupId::SYSTEM
-                && (replaces_stalled || is_pair(self.nodes[place].az));
+                && (replaces_stalled || is_pair(self.health.nodes[place].az));
             if is_limited && self.awaits_sizes(id) {
                 return None;
             }
@@ -81,12 +73,13 @@ impl Placement {
                 // a new member there either. There is a second reason: the shard may be just returning, and may have
                 // missed the split that created this group. When the shard applies that split, it must create its
                 // original member of the group, and a new member there would prevent that.
-                Some(own.peer).filter(has_space).filter(|_| !self.is_lost_to(left, &own))
+                Some(own.peer).filter(has_space).filter(|_| !self.health.is_lost_to(left, &own))
             } else if id == GroupId::SYSTEM {
                 Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
             } else {
-                let is_usable =
-                    |peer| !self.is_down(peer) && !self.is_occupied(id, peer) && has_space(&peer);
+                let is_usable = |peer| {
+                    !self.health.is_down(peer) && !self.is_occupied(id, peer) && has_space(&peer)
+                };
                 self.balance.best_shard(place, &beside, means, is_usable)
             }
         };
@@ -95,12 +88,12 @@ impl Placement {
             // is already in that zone. If the new member went there too, and the dead member returned, the zone would
             // have three voters.
             let wrong_zone = dead.is_some_and(|dead| (dead.az == *az) == is_pair(*az));
-            let drains = self.balance.drains(node_of(*peer));
-            let leaves = drains || self.is_in_maintenance(*peer);
-            let misfits = self.balance.misfits(*peer, &beside);
-            (leaves, is_shared(*az), wrong_zone, misfits, self.members_on(*peer), *peer)
+            let drains = self.balance.layout.drains(node_of(*peer));
+            let leaves = drains || self.maintenance.covers(*peer, &self.balance.layout);
+            let misfits = self.balance.layout.misfits(*peer, &beside);
+            (leaves, is_shared(*az), wrong_zone, misfits, self.groups.members_on(*peer), *peer)
         };
-        let nodes = self.nodes.iter().enumerate();
+        let nodes = self.health.nodes.iter().enumerate();
         let candidates = nodes.filter_map(|(place, node)| Some((shard_on(place)?, node.az)));
         candidates.filter(|(peer, _)| self.is_free(id, *peer, left, rule)).min_by_key(rank)
     }
@@ -110,7 +103,7 @@ impl Placement {
     /// other shards respond, it may only need longer to replay its WAL. False if the shard has no drive, no longer
     /// exists, or is being drained to reduce its node's shard count.
     fn stays_on_shard(&self, dead: &Member) -> bool {
-        self.balance.is_kept(dead.peer) && !self.absences.is_driveless(dead.peer)
+        self.balance.layout.is_kept(dead.peer) && !self.absences.is_driveless(dead.peer)
     }
 
     #[cfg(test)]
@@ -129,13 +122,14 @@ impl Placement {
         of_table: impl Fn(Peer) -> u32,
     ) -> Vec<(Peer, Az)> {
         let (balance, places) = (&self.balance, self.founding_nodes(index));
-        let numbers = places.iter().map(|place| balance.size(*place)).max().unwrap_or(1);
-        let shards = |number: u16| places.iter().map(move |place| balance.fold(*place, number));
-        let is_unfit = |peer: &Peer| self.is_down(*peer) || balance.is_full(*peer);
-        let means = balance.means();
+        let numbers = places.iter().map(|place| balance.layout.size(*place)).max().unwrap_or(1);
+        let shards =
+            |number: u16| places.iter().map(move |place| balance.layout.fold(*place, number));
+        let is_unfit = |peer: &Peer| self.health.is_down(*peer) || balance.disks.is_full(*peer);
+        let means = balance.loads.means(&balance.layout);
         let rank = |number: &u16| {
             let own: u32 = shards(*number).map(&of_table).sum();
-            let load: u64 = shards(*number).map(|peer| balance.pressure(peer, means)).sum();
+            let load: u64 = shards(*number).map(|peer| balance.loads.pressure(peer, means)).sum();
             (shards(*number).filter(is_unfit).count(), own, load)
         };
         let in_turn = (index..index + usize::from(numbers)).map(|at| at % usize::from(numbers));
@@ -143,7 +137,7 @@ impl Placement {
         let founder = |peer: Peer| {
             let other = || balance.best_shard(node_of(peer), &[], means, |it| !is_unfit(&it));
             let other = is_unfit(&peer).then(other).flatten();
-            (other.unwrap_or(peer), self.nodes[node_of(peer)].az)
+            (other.unwrap_or(peer), self.health.nodes[node_of(peer)].az)
         };
         shards(number).map(founder).collect()
     }
@@ -152,22 +146,28 @@ impl Placement {
     /// with the fewest members per shard, as far as the zones allow. Ties and the order of the result rotate with the
     /// partition's `index`.
     fn founding_nodes(&self, index: usize) -> Vec<usize> {
-        let nodes = self.nodes.len();
+        let nodes = self.health.nodes.len();
         let turn = |place: usize| (place + nodes - index % nodes) % nodes;
         let system = self.groups.get(&GroupId::SYSTEM);
-        let mut ranked = Vec::from_iter((0..nodes).filter(|place| self.nodes[*place].shards > 0));
+        let mut ranked =
+            Vec::from_iter((0..nodes).filter(|place| self.health.nodes[*place].shards > 0));
         ranked.sort_by_cached_key(|&place| {
             // The system group's member is too small to count towards a node's load.
             let has_system = system.is_some_and(|it| it.holders().any(|at| node_of(at) == place));
-            let members = u64::from(self.members_from(place, 0) - u32::from(has_system));
+            let members = u64::from(self.groups.members_from(place, 0) - u32::from(has_system));
             let live = self.live_shards(place);
-            (live == 0, self.balance.drains(place), (members << 16) / live.max(1), turn(place))
+            (
+                live == 0,
+                self.balance.layout.drains(place),
+                (members << 16) / live.max(1),
+                turn(place),
+            )
         });
         let mut chosen: Vec<usize> = Vec::with_capacity(MEMBERS_WANTED);
-        let rule = self.balance.zone_rule();
-        let lost_zones = (rule == ZoneRule::Pairs).then(|| self.balance.lost_zones());
+        let rule = self.balance.layout.zone_rule();
+        let lost_zones = (rule == ZoneRule::Pairs).then(|| self.balance.layout.lost_zones());
         while chosen.len() < MEMBERS_WANTED {
-            let az = |place: &usize| self.nodes[*place].az;
+            let az = |place: &usize| self.health.nodes[*place].az;
             let near = |place: &usize| chosen.iter().filter(|other| az(other) == az(place)).count();
             // If members may share zones, prefer a running node in a zone that already has a member to a node that is
             // down in another zone.
@@ -186,13 +186,8 @@ impl Placement {
 
     /// The number of the node's shards that are not down, among those that can hold a new group's initial members.
     fn live_shards(&self, place: usize) -> u64 {
-        let shards = (0..self.balance.size(place)).map(ShardId);
-        shards.filter(|it| !self.is_down(peer_of(place, *it))).count() as u64
-    }
-
-    /// Whether the shard is dead, or cannot follow its leaders because its disk is full or hangs.
-    pub(super) fn is_down(&self, peer: Peer) -> bool {
-        self.is_dead(peer) || self.is_stalled(peer)
+        let shards = (0..self.balance.layout.size(place)).map(ShardId);
+        shards.filter(|it| !self.health.is_down(peer_of(place, *it))).count() as u64
     }
 }
 
@@ -213,21 +208,24 @@ mod tests {
     fn placement(nodes: &[(u16, u16)]) -> Placement {
         let nodes =
             nodes.iter().map(|(az, shards)| Node { az: Az(*az), shards: *shards }).collect();
-        let mut placement = Placement { nodes, ..Placement::new(DEAD_AFTER_NANOS) };
-        placement.balance.set_nodes(placement.nodes.iter().map(|node| (node.az, node.shards)));
+        let mut placement = Placement::new(DEAD_AFTER_NANOS);
+        placement.health.nodes = nodes;
+        placement
+            .balance
+            .set_nodes(placement.health.nodes.iter().map(|node| (node.az, node.shards)));
         placement
     }
 
     fn found(placement: &mut Placement, index: usize) -> Vec<(Peer, Az)> {
         let founders = placement.founders(index);
         let peers = || founders.iter().map(|(peer, _)| *peer);
-        let id = GroupId(placement.groups.len() as u64 + 1);
+        let id = GroupId(placement.groups.ids_from(GroupId(0)).count() as u64 + 1);
         placement.know(id, peers().map(Peer::shard).min().unwrap(), peers());
         founders
     }
 
     #[test]
-    fn members_of_a_group_stand_in_three_azs_where_there_are_three() {
+    fn a_new_groups_members_are_in_three_zones_if_the_cluster_has_three() {
         let mut placement = placement(&[(0, 1), (0, 1), (1, 1), (2, 1), (2, 1)]);
         for index in 0..10 {
             let azs: BTreeSet<Az> =
@@ -237,18 +235,18 @@ mod tests {
     }
 
     #[test]
-    fn three_nodes_that_are_not_gone_hold_a_group_however_few_azs_there_are() {
+    fn a_new_group_in_a_single_zone_gets_three_nodes_and_skips_a_removed_one() {
         let founders = placement(&[(0, 1), (0, 0), (0, 1), (0, 1)]).founders(1);
         assert_eq!(founders, [2, 3, 0].map(|node| (peer_of(node, ShardId(0)), Az(0))));
     }
 
     #[test]
-    fn tables_of_one_partition_fill_all_nodes_that_live() {
+    fn tables_of_one_partition_spread_evenly_over_the_live_nodes() {
         let mut placement = placement(&[(0, 1), (1, 1), (2, 1), (3, 1), (4, 1)]);
-        placement.dead.insert(peer_of(2, ShardId(0)));
+        placement.health.dead.insert(peer_of(2, ShardId(0)));
         (0..8).for_each(|_| drop(found(&mut placement, 0)));
         assert_eq!(
-            [0, 1, 2, 3, 4].map(|node| placement.members_on(peer_of(node, ShardId(0)))),
+            [0, 1, 2, 3, 4].map(|node| placement.groups.members_on(peer_of(node, ShardId(0)))),
             [6, 6, 0, 6, 6]
         );
     }
@@ -262,11 +260,11 @@ mod tests {
         }
         placement.balance.weigh(GroupId(1), Load { bytes: 1 << 30, units: 0 });
         placement.balance.weigh(GroupId(2), Load { bytes: 0, units: 5_000 });
-        placement.dead.insert(peer_of(1, ShardId(2)));
+        placement.health.dead.insert(peer_of(1, ShardId(2)));
         assert_eq!(numbers(placement.founders(0)), [3; 3]);
         assert_eq!(numbers(placement.founders_beside(0, |it| it.shard().0.into())), [0; 3]);
-        placement.dead.extend([0, 1, 3].map(|number| peer_of(0, ShardId(number))));
-        assert!(placement.founders(0).iter().all(|(peer, _)| !placement.is_dead(*peer)));
+        placement.health.dead.extend([0, 1, 3].map(|number| peer_of(0, ShardId(number))));
+        assert!(placement.founders(0).iter().all(|(peer, _)| !placement.health.is_dead(*peer)));
     }
 
     #[test]
@@ -283,11 +281,12 @@ mod tests {
 
         report.marks.set_unreached(2);
         placement.reported(a, report);
-        (placement.responsive, placement.apart) = ([a, b].into(), [(a, new), (b, new)].into());
+        (placement.health.responsive, placement.health.apart) =
+            ([a, b].into(), [(a, new), (b, new)].into());
         assert!(matches!(placement.next(group, &mut || 5), Next::Wait));
 
         placement.reported(a, GroupReport { marks: Marks::default(), ..report });
-        placement.responsive.extend([old, new]);
+        placement.health.responsive.extend([old, new]);
         let next = placement.next(group, &mut || 5);
         assert!(matches!(next, Next::Order(_, MemberStep::Add { member: MemberId(4), .. }, _)));
 
@@ -297,20 +296,17 @@ mod tests {
     }
 
     #[test]
-    fn larger_nodes_use_all_their_shards_and_equal_ones_share_a_number() {
+    fn larger_nodes_use_all_their_shards_and_equal_nodes_use_the_same_shard_number() {
         let mut placement = placement(&[(0, 4), (1, 4), (2, 4), (3, 4), (4, 8), (5, 8)]);
         for index in 0..320 {
             let peers = Vec::from_iter(found(&mut placement, index).iter().map(|it| it.0));
             assert!(
-                peers.iter().all(|it| placement.balance.misfits(*it, &peers) == 0),
+                peers.iter().all(|it| placement.balance.layout.misfits(*it, &peers) == 0),
                 "{peers:?}"
             );
         }
-        assert_eq!(placement.load.len(), 32);
-        assert!(
-            placement.load.values().all(|members| (29..=31).contains(members)),
-            "{:?}",
-            placement.load
-        );
+        let counts =
+            Vec::from_iter(placement.health.shards().map(|it| placement.groups.members_on(it)));
+        assert!(counts.iter().all(|members| (29..=31).contains(members)), "{counts:?}");
     }
 }

@@ -7,7 +7,6 @@
 //! together, no disk qualifies, and no rebuild adds to the shortage of space.
 
 use forebay_core::ids::GroupId;
-use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Member, MemberRole};
 use forebay_core::planted::{self, Bug};
 
@@ -21,20 +20,12 @@ impl Seen<'_> {
 }
 
 impl Placement {
-    pub(super) fn is_stalled(&self, peer: Peer) -> bool {
-        self.stalled.contains_key(&peer)
-    }
-
-    /// Whether the shard responds, and can follow a leader.
-    pub(super) fn is_working(&self, peer: Peer) -> bool {
-        self.responsive.contains(&peer) && !self.is_stalled(peer)
-    }
-
     /// Whether the group's next new member replaces a member on a stalled shard, which is a shard with a full or hung
     /// disk. Members on a node that is being drained do not count. `dead` is the member that is about to lose its vote.
     /// If `dead` is None, all the group's members are checked.
     pub(super) fn replaces_stalled(&self, id: GroupId, dead: Option<Member>) -> bool {
-        let is_replaced = |peer| self.is_stalled(peer) && !self.balance.drains(node_of(peer));
+        let is_replaced =
+            |peer| self.health.is_stalled(peer) && !self.balance.layout.drains(node_of(peer));
         let replaces = match dead {
             Some(dead) => is_replaced(dead.peer),
             None => self.groups[&id].holders().any(is_replaced),
@@ -52,14 +43,14 @@ impl Placement {
         let is_limited = id != GroupId::SYSTEM
             && self.replaces_stalled(id, None)
             && self.filling.get(&stand_in) != Some(&id)
-            && self.groups[&id].holders().all(|it| self.responsive.contains(&it));
+            && self.groups[&id].holders().all(|it| self.health.responsive.contains(&it));
         if !is_limited {
             return None;
         }
         if self.awaits_sizes(id) {
             return Some(Next::Wait);
         }
-        if self.balance.has_space_for_queue(stand_in) {
+        if self.balance.disks.has_space_for_queue(stand_in) {
             return None;
         }
         self.zones.short_of_space.insert(id);

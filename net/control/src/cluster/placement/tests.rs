@@ -411,7 +411,7 @@ impl World {
             group.held.retain(|peer, (member, _)| {
                 let listed = at.configuration.find(*member).is_some();
                 let asks = self.down[node_of(*peer)].is_none() && !listed;
-                let goes = asks && self.placement.may_drop(*id, *member, at.slot);
+                let goes = asks && self.placement.groups.may_drop(*id, *member, at.slot);
                 let free = free.contains(member) || !ever.contains(member);
                 assert!(!goes || free, "it may still be needed");
                 !goes
@@ -462,12 +462,13 @@ impl World {
         for (id, group) in &self.groups {
             let members = group.at.configuration.members();
             assert!(storage(members) > 0, "{id:?} has log replicas only");
-            let most = MEMBERS_WANTED + usize::from(self.left > 0 || self.placement.moves());
+            let most =
+                MEMBERS_WANTED + usize::from(self.left > 0 || self.placement.moving.is_possible);
             assert!(members.len() <= most, "{id:?} grows: {members:?}");
             let azs: BTreeSet<Az> = group.at.configuration.voters().map(|m| m.az).collect();
             // Voters may share a zone during a move, with `share_zones`, or after a node has changed its zone.
             let votes = group.at.configuration.votes().min(MEMBERS_WANTED);
-            let shared = usize::from(self.placement.moves());
+            let shared = usize::from(self.placement.moving.is_possible);
             assert!(self.topology.azs() < 3 || azs.len() + shared >= votes, "{id:?}: {members:?}");
         }
     }
@@ -492,7 +493,7 @@ impl World {
 }
 
 #[test]
-fn every_group_becomes_whole_whatever_dies_and_comes_back() {
+fn every_group_regains_three_replicas_after_random_failures_and_restarts() {
     let clusters: [&[u16]; 6] = [
         &[0, 1, 2, 3],
         &[0, 1, 2, 0],
@@ -524,7 +525,7 @@ fn every_group_becomes_whole_whatever_dies_and_comes_back() {
 }
 
 #[test]
-fn no_member_is_removed_that_another_one_reaches_whatever_links_break() {
+fn broken_links_never_remove_a_member_that_another_member_reaches() {
     let clusters: [&[u16]; 4] = [&[0, 1, 2, 3], &[0, 0, 0, 0], &[0, 1, 0, 1, 0], &[0; 6]];
     let (mut removed, mut moved) = (0, 0);
     for seed in 0..200 {
@@ -568,7 +569,7 @@ fn led_by_the_watcher(replace_after_seconds: u64) -> World {
 }
 
 #[test]
-fn one_broken_link_moves_the_lead_and_costs_no_replica_however_soon_members_are_replaced() {
+fn one_broken_link_transfers_leadership_and_replaces_no_replica_at_any_timeout() {
     for replace_after_seconds in [1, 5, 30] {
         let mut world = led_by_the_watcher(replace_after_seconds);
         world.break_link(0, 1);
@@ -583,7 +584,7 @@ fn one_broken_link_moves_the_lead_and_costs_no_replica_however_soon_members_are_
 }
 
 #[test]
-fn a_member_that_no_other_one_reaches_is_replaced_when_it_is_time_even_if_others_hear_it() {
+fn a_member_cut_off_from_its_group_is_replaced_after_the_timeout_even_if_other_nodes_reach_it() {
     for replace_after_seconds in [1, 5, 30] {
         let mut world = led_by_the_watcher(replace_after_seconds);
         // Node 3, which has no member, still hears it.
@@ -679,26 +680,29 @@ fn old_reports_and_other_clusters_groups_are_ignored() {
     let mut world = World::new(5, &[0, 1, 2, 3], 1);
     world.loses = false;
     world.lead();
-    let newest = *world.placement.report(GroupId(0)).unwrap();
+    let newest = *world.placement.groups.report(GroupId(0)).unwrap();
     let older = GroupReport { ballot: Ballot(0), ..newest };
     world.placement.reported(Peer(512), older);
-    assert_eq!(world.placement.report(GroupId(0)), Some(&newest));
+    assert_eq!(world.placement.groups.report(GroupId(0)), Some(&newest));
     world.placement.reported(Peer(0), GroupReport { group: GroupId(99), ..newest });
-    assert!(world.placement.report(GroupId(99)).is_none());
-    assert!(world.placement.may_drop(GroupId(99), MemberId(1), Slot(0)), "its group is gone");
-    assert!(!world.placement.may_drop(GroupId(0), MemberId(1), Slot(0)), "it is listed");
-    assert!(world.placement.may_drop(GroupId(0), MemberId(77), Slot(0)));
+    assert!(world.placement.groups.report(GroupId(99)).is_none());
+    assert!(
+        world.placement.groups.may_drop(GroupId(99), MemberId(1), Slot(0)),
+        "its group is gone"
+    );
+    assert!(!world.placement.groups.may_drop(GroupId(0), MemberId(1), Slot(0)), "it is listed");
+    assert!(world.placement.groups.may_drop(GroupId(0), MemberId(77), Slot(0)));
     let mut rebuilding = newest;
     rebuilding.marks.set_incomplete();
     world.placement.reported(Peer(0), rebuilding);
     assert!(
-        !world.placement.may_drop(GroupId(0), MemberId(77), Slot(0)),
+        !world.placement.groups.may_drop(GroupId(0), MemberId(77), Slot(0)),
         "two replicas are complete"
     );
 }
 
 #[test]
-fn the_leads_of_new_children_go_where_fewest_are() {
+fn after_a_split_the_childs_leadership_moves_to_the_shard_with_the_fewest_leaders() {
     let mut world = World::new(6, &[0, 1, 2], 9);
     for group in world.groups.values_mut() {
         let mut members = group.at.configuration.members().iter();
@@ -706,7 +710,7 @@ fn the_leads_of_new_children_go_where_fewest_are() {
     }
     world.step();
     for group in 0..9 {
-        world.placement.queue_split_transfer(GroupId(group));
+        world.placement.split_transfers.push(GroupId(group));
     }
     (0..200).for_each(|_| world.step());
     let mut leads = [0; 3];

@@ -27,7 +27,7 @@
 //! While fewer than three zones are usable, a new voter may share its zone with one other voter of its group
 //! ([`ZoneRule::Pairs`]). In the diagram, A' is such a voter in the zone of A. Replacements, drains and new tables all
 //! follow that rule. When a third zone is usable again, [`balance`](crate::cluster::balance) spreads the groups over
-//! three zones. A single group can have fewer usable zones than the cluster: see [`Placement::zone_rule_of`].
+//! three zones. A single group can have fewer usable zones than the cluster: see [`Zones::rule_of`].
 //!
 //! The system group does not store which nodes are lost, or how long they have been absent. Instead, every shard
 //! measures how long its peers have been absent. So the system group's next leader continues a running delay from its
@@ -40,12 +40,12 @@ use std::fmt;
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
-use forebay_core::paxos::{Change, Configuration, Member, MemberId, MemberRole, VOTERS_PER_AZ_MAX};
+use forebay_core::paxos::{Change, MemberId, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Placement, Seen, Topology, node_of, peer_of};
-use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
+use crate::cluster::balance::{FILL_PERCENT_MAX, Layout, ZoneFacts, ZoneRule};
 use crate::cluster::nodes::zones::Shortage;
 
 /// How long a new leader of the system group needs to receive reports of all disks and of all groups' sizes. Until
@@ -63,7 +63,7 @@ pub(super) struct Zones {
     /// are usable.
     is_sharing_enabled: bool,
     /// Whether zones restrict where a group's voters may be. See [`Topology::spreads_over_zones`].
-    spreads: bool,
+    pub(super) spreads: bool,
     lost_nodes: BTreeSet<usize>,
     /// For each node that the system group's leader cannot reach, by node index: the last time at which some other node
     /// was seen to reach it.
@@ -116,104 +116,17 @@ impl fmt::Display for Obstacle {
     }
 }
 
-impl Placement {
-    /// Sets whether two voters of a group may share a zone while too few zones are usable (the setting `share_zones`).
-    pub fn set_shares_zones(&mut self, shares_zones: bool) {
-        let shares_zones = shares_zones || planted::has(Bug::ShareZoneUnasked);
-        if std::mem::replace(&mut self.zones.is_sharing_enabled, shares_zones) != shares_zones {
-            self.apply_zone_facts();
-        }
-    }
-
-    pub(super) fn set_zones(&mut self, topology: &Topology) {
-        self.zones.spreads = topology.spreads_over_zones();
-        self.apply_zone_facts();
-    }
-
-    fn apply_zone_facts(&mut self) {
-        let (zones, before) = (&self.zones, self.balance.zone_rule());
-        self.balance.set_zone_facts(ZoneFacts {
-            spreads: zones.spreads,
-            may_share: zones.is_sharing_enabled,
-            lost_nodes: zones.lost_nodes.clone(),
-        });
-        if self.balance.zone_rule() != before {
-            self.all_from = Some(GroupId(0));
-        }
-    }
-
-    /// Determines which nodes are *lost*: all their shards have been unusable for the entire time for which groups wait
-    /// for an absent member. Also periodically schedules another check of the groups whose new replica has fitted on no
-    /// disk.
-    pub(super) fn check_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
-        self.zones.observed_nanos = now.since(*self.zones.first_check_at.get_or_insert(now));
-        let delay_nanos = self.absences.rebuild_after_nanos.unwrap_or(0).max(self.dead_after_nanos);
-        let delay_nanos = delay_nanos >> u32::from(planted::has(Bug::ShareZoneEarly));
-        let listed = || self.nodes.iter().enumerate().filter(|(_, node)| node.shards > 0);
-        let mut lost_nodes = BTreeSet::new();
-        for (place, node) in listed() {
-            let first = peer_of(place, ShardId(0));
-            // If this shard cannot reach the node, perhaps only that one link is broken. So check whether any other
-            // node reaches it.
-            let reaches = |other| see(peer_of(other, ShardId(0))).reaches.contains(&first);
-            if see(first).missed_nanos > 0 && listed().any(|(other, _)| reaches(other)) {
-                self.zones.reached_at.insert(place, now);
-            }
-            let is_unusable = |peer| {
-                see(peer).unusable_nanos().max(self.absences.driveless_nanos(peer)) >= delay_nanos
-            };
-            if (0..node.shards).all(|number| is_unusable(peer_of(place, ShardId(number))))
-                && self.zones.reached_at.get(&place).is_none_or(|at| now.since(*at) >= delay_nanos)
-                && !self.is_in_maintenance(first)
-            {
-                lost_nodes.insert(place);
-            }
-        }
-        self.zones.lost_nodes = lost_nodes;
-        self.apply_zone_facts();
-        if now >= self.zones.retry_at {
-            let groups = self.zones.short_of_space.len() as u64;
-            self.zones.retry_at = now + (RETRY_SPACE_NANOS + groups * RETRY_GROUP_NANOS);
-            self.unchecked.extend(&self.zones.short_of_space);
-        }
-    }
-
+impl Zones {
     /// The zone rule for the group's next voter. A shard keeps a removed member's data until the group has three
     /// storage replicas again, and declines a new member meanwhile. A group with fewer would wait for that shard
     /// forever, so the shard's node counts as unusable for that group.
-    pub(super) fn zone_rule_of(&self, group: GroupId) -> ZoneRule {
-        let declined = self.zones.declined.range((group, Peer(0))..=(group, Peer(u32::MAX)));
+    pub(super) fn rule_of(&self, group: GroupId, layout: &Layout) -> ZoneRule {
+        let declined = self.declined.range((group, Peer(0))..=(group, Peer(u32::MAX)));
         let nodes = Vec::from_iter(declined.map(|(_, peer)| node_of(*peer)));
         if nodes.is_empty() {
-            return self.balance.zone_rule();
+            return layout.zone_rule();
         }
-        self.balance.zone_rule_without(&nodes)
-    }
-
-    /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk can apply to the group's new
-    /// member. It applies while two voters of the group may share a zone. It also applies while some shard's disk is
-    /// full or hangs.
-    pub(super) fn limits_space(&self, group: GroupId) -> bool {
-        self.zone_rule_of(group) == ZoneRule::Pairs || !self.stalled.is_empty()
-    }
-
-    /// Whether the group's rebuild must wait for the limit on how full a disk may get, because the system group's
-    /// leader is new, and may not have all reports yet. Checking the limit needs each disk's free space, and the sizes
-    /// of the groups that are waiting to be copied to that disk.
-    pub(super) fn awaits_sizes(&self, group: GroupId) -> bool {
-        self.zones.observed_nanos < SIZES_KNOWN_NANOS && self.limits_space(group)
-    }
-
-    /// Whether giving this learner a vote would give the group a third voter in the learner's zone. Three voters in one
-    /// zone are forbidden even as a brief intermediate state, in which another member is about to leave.
-    pub(super) fn would_be_third_in_zone(
-        &self,
-        configuration: &Configuration,
-        learner: &Member,
-    ) -> bool {
-        self.balance.zone_rule() != ZoneRule::Any
-            && configuration.displaced_by(learner.id).is_none()
-            && configuration.voters().filter(|it| it.az == learner.az).count() >= VOTERS_PER_AZ_MAX
+        layout.zone_rule_without(&nodes)
     }
 
     /// **Rule (two zones).** The order that must precede the removal of the member `lost`, if the remaining voters
@@ -221,6 +134,7 @@ impl Placement {
     /// stays as a learner, because the group needs its data until `lost` is replaced.
     pub(super) fn keep_two_zones(
         &self,
+        rule: ZoneRule,
         leader: Peer,
         report: &GroupReport,
         lost: MemberId,
@@ -230,8 +144,8 @@ impl Placement {
             let left = configuration.changed(Change::Remove { id }, 0);
             left.is_ok_and(|it| !it.has_quorum_in_one_zone())
         };
-        if self.zones.is_sharing_enabled
-            || self.balance.zone_rule() == ZoneRule::Any
+        if self.is_sharing_enabled
+            || rule == ZoneRule::Any
             || configuration.votes() <= MEMBERS_WANTED
             || is_safe_without(lost)
             || planted::has(Bug::LeaveQuorumInZone)
@@ -246,6 +160,80 @@ impl Placement {
             MemberRole::Log => MemberStep::Remove { group, slot, member: surplus.id },
         })
     }
+}
+
+impl Placement {
+    /// Sets whether two voters of a group may share a zone while too few zones are usable (the setting `share_zones`).
+    pub fn set_shares_zones(&mut self, shares_zones: bool) {
+        let shares_zones = shares_zones || planted::has(Bug::ShareZoneUnasked);
+        if std::mem::replace(&mut self.zones.is_sharing_enabled, shares_zones) != shares_zones {
+            self.apply_zone_facts();
+        }
+    }
+
+    pub(super) fn apply_zone_facts(&mut self) {
+        let (zones, before) = (&self.zones, self.balance.layout.zone_rule());
+        self.balance.set_zone_facts(ZoneFacts {
+            spreads: zones.spreads,
+            may_share: zones.is_sharing_enabled,
+            lost_nodes: zones.lost_nodes.clone(),
+        });
+        if self.balance.layout.zone_rule() != before {
+            self.agenda.add_all();
+        }
+    }
+
+    /// Determines which nodes are *lost*: all their shards have been unusable for the entire time for which groups wait
+    /// for an absent member. Also periodically schedules another check of the groups whose new replica has fitted on no
+    /// disk.
+    pub(super) fn check_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
+        self.zones.observed_nanos = now.since(*self.zones.first_check_at.get_or_insert(now));
+        let delay_nanos =
+            self.absences.rebuild_after_nanos.unwrap_or(0).max(self.health.dead_after_nanos);
+        let delay_nanos = delay_nanos >> u32::from(planted::has(Bug::ShareZoneEarly));
+        let listed = || self.health.nodes.iter().enumerate().filter(|(_, node)| node.shards > 0);
+        let mut lost_nodes = BTreeSet::new();
+        for (place, node) in listed() {
+            let first = peer_of(place, ShardId(0));
+            // If this shard cannot reach the node, perhaps only that one link is broken. So check whether any other
+            // node reaches it.
+            let reaches = |other| see(peer_of(other, ShardId(0))).reaches.contains(&first);
+            if see(first).missed_nanos > 0 && listed().any(|(other, _)| reaches(other)) {
+                self.zones.reached_at.insert(place, now);
+            }
+            let is_unusable = |peer| {
+                see(peer).unusable_nanos().max(self.absences.driveless_nanos(peer)) >= delay_nanos
+            };
+            if (0..node.shards).all(|number| is_unusable(peer_of(place, ShardId(number))))
+                && self.zones.reached_at.get(&place).is_none_or(|at| now.since(*at) >= delay_nanos)
+                && !self.maintenance.covers(first, &self.balance.layout)
+            {
+                lost_nodes.insert(place);
+            }
+        }
+        self.zones.lost_nodes = lost_nodes;
+        self.apply_zone_facts();
+        if now >= self.zones.retry_at {
+            let groups = self.zones.short_of_space.len() as u64;
+            self.zones.retry_at = now + (RETRY_SPACE_NANOS + groups * RETRY_GROUP_NANOS);
+            self.zones.short_of_space.iter().for_each(|id| self.agenda.add(*id));
+        }
+    }
+
+    /// Whether the limit [`FILL_PERCENT_MAX`] on how full a rebuild may make a disk can apply to the group's new
+    /// member. It applies while two voters of the group may share a zone. It also applies while some shard's disk is
+    /// full or hangs.
+    pub(super) fn limits_space(&self, group: GroupId) -> bool {
+        self.zones.rule_of(group, &self.balance.layout) == ZoneRule::Pairs
+            || !self.health.stalled.is_empty()
+    }
+
+    /// Whether the group's rebuild must wait for the limit on how full a disk may get, because the system group's
+    /// leader is new, and may not have all reports yet. Checking the limit needs each disk's free space, and the sizes
+    /// of the groups that are waiting to be copied to that disk.
+    pub(super) fn awaits_sizes(&self, group: GroupId) -> bool {
+        self.zones.observed_nanos < SIZES_KNOWN_NANOS && self.limits_space(group)
+    }
 
     /// The reason why lost replicas are not being rebuilt, or None if nothing is known to prevent that. `is_alive`
     /// returns whether a shard has been reachable lately.
@@ -254,23 +242,15 @@ impl Placement {
         topology: &Topology,
         is_alive: impl Fn(Peer) -> bool,
     ) -> Option<Obstacle> {
-        let is_up = |place| topology.peers_of(place).any(|it| is_alive(it) && !self.is_down(it));
+        let is_up =
+            |place| topology.peers_of(place).any(|it| is_alive(it) && !self.health.is_down(it));
         if let Some(shortage) = topology.shortage(self.zones.is_sharing_enabled, is_up) {
             return Some(Obstacle::Nodes(shortage));
         }
-        let is_distinct = self.balance.zone_rule() == ZoneRule::Distinct;
+        let is_distinct = self.balance.layout.zone_rule() == ZoneRule::Distinct;
         if is_distinct && topology.shortage(false, is_up).is_some() {
             return Some(Obstacle::Delay);
         }
         Some(self.zones.short_of_space.len()).filter(|groups| *groups > 0).map(Obstacle::Space)
-    }
-
-    /// Whether a new member on the shard `peer` may join `members`. None of `members` may be on the node of `peer`. The
-    /// zone of `peer` must also have fewer of them than `rule` allows.
-    pub(super) fn fits_beside(&self, peer: Peer, members: &[Member], rule: ZoneRule) -> bool {
-        let node = node_of(peer);
-        let is_near = |member: &&Member| self.nodes.get(node).is_some_and(|it| it.az == member.az);
-        members.iter().all(|member| node_of(member.peer) != node)
-            && members.iter().filter(is_near).count() < rule.voters_max()
     }
 }

@@ -469,7 +469,7 @@ impl Catalog {
         self.know(record);
         let peers = record.members.configuration.members().iter().map(|member| member.peer);
         placement.know(record.group, record.shard(), peers);
-        placement.set_table(record.group, record.table);
+        placement.groups.set_table(record.group, record.table);
     }
 
     /// The throughput settings of the index whose rows are stored in the internal table that `derived` describes.
@@ -504,8 +504,8 @@ impl Catalog {
             let record = table.partitions.get(index);
             let peers = record.members.configuration.members().iter().map(|member| member.peer);
             if placement.know(group, record.shard(), peers) {
-                placement.set_table(group, record.table);
-                placement.queue_split_transfer(group);
+                placement.groups.set_table(group, record.table);
+                placement.split_transfers.push(group);
             }
         }
     }

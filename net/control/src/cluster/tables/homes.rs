@@ -177,7 +177,7 @@ impl SystemState {
         unix_millis: u64,
     ) -> Result<bool, NotStored> {
         let partitions = &self.catalog.get(id).ok_or(NotStored::UnknownTable)?.partitions;
-        if !partitions.some(0, partitions.len()).any(|it| self.placement.lacks_quorum(it)) {
+        if !partitions.some(0, partitions.len()).any(|it| self.placement.health.lacks_quorum(it)) {
             return Ok(false);
         }
         self.replace_home(id, unix_millis).map(|()| true)

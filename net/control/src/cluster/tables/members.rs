@@ -143,7 +143,7 @@ impl SystemState {
             // A split has created the group, and the system group's first record of it is not chosen yet.
             return false;
         }
-        let report = self.placement.report(group);
+        let report = self.placement.groups.report(group);
         // `written` is the slot of the group's membership as the catalog has stored it. The system group's own
         // membership is stored only in that group's log, not in the catalog. So for the system group, the reported
         // membership counts as stored.
@@ -153,7 +153,9 @@ impl SystemState {
         };
         let newer = report.is_none_or(|report| report.at.slot >= slot);
         let is_known = !self.is_loading();
-        is_known && newer && self.placement.may_drop(group, member, written.unwrap_or_default())
+        is_known
+            && newer
+            && self.placement.groups.may_drop(group, member, written.unwrap_or_default())
     }
 }
 

@@ -35,7 +35,11 @@ fn a_deleted_table_frees_its_name_without_one_node_and_keeps_its_record_until_th
         world.pass_millis(500);
         assert_eq!(world.state.catalog.named("table").unwrap().id, new);
         assert!(world.state.catalog.table(old).is_some() && !world.state.catalog.exists(old));
-        assert_eq!(world.state.placement.held_by(0).count(), 2, "a drain waits for these groups");
+        assert_eq!(
+            world.state.placement.groups.held_by(0).count(),
+            2,
+            "a drain waits for these groups"
+        );
         world.lead_anew();
     }
     world.pass_millis(10);

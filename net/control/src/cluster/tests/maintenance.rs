@@ -22,7 +22,8 @@ fn maintenance_is_rejected_for_an_unknown_node() {
 #[test]
 fn maintenance_survives_a_leader_change_and_can_be_ended_early() {
     let mut world = World::new();
-    let announced = |world: &World| world.state.placement.maintenance(NOW).collect::<Vec<_>>();
+    let announced =
+        |world: &World| world.state.placement.maintenance.nodes(NOW).collect::<Vec<_>>();
     (0..2).for_each(|_| world.maintain(&[2; 16], UNTIL, NOW).unwrap());
     assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");
     world.turn();

@@ -111,7 +111,7 @@ impl System {
     ) -> (Vec<GroupDescription>, Option<u32>) {
         let Some(replication) = groups.replication.as_deref() else { return (Vec::new(), None) };
         let spares: HashMap<GroupId, u32> = self.leader().map_or_else(HashMap::new, |lead| {
-            lead.placement.spares().map(|(group, spare)| (group, spare.peer.0)).collect()
+            lead.placement.groups.spares().map(|(group, spare)| (group, spare.peer.0)).collect()
         });
         let copy = |status: &MemberStatus| replication.copy_status(status.ordinal);
         let describe = |status: MemberStatus| GroupDescription {

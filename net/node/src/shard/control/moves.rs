@@ -52,7 +52,7 @@ impl System {
         let name = |peer: Peer| {
             topology.native(peer).map_or_else(|| format!("shard {}", peer.0), |at| at.to_string())
         };
-        let mut moves: Vec<(GroupId, UnderWay)> = placement.under_way().collect();
+        let mut moves: Vec<(GroupId, UnderWay)> = placement.moving.under_way().collect();
         let moving = moves.len() as u64;
         moves.sort_unstable_by_key(|(group, under_way)| (under_way.since, *group));
         let describe = |(group, under_way): (GroupId, UnderWay)| MoveStatus {
@@ -67,7 +67,9 @@ impl System {
         let hears = |peer| replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS;
         let is_being_deleted = |group| lead.creations.is_being_deleted(&lead.catalog, group);
         let rebuilding = LazyCell::new(|| {
-            Vec::from_iter(placement.groups_rebuilding().filter(|it| !is_being_deleted(*it)))
+            Vec::from_iter(
+                placement.groups.rebuilding(&placement.health).filter(|it| !is_being_deleted(*it)),
+            )
         });
         let drain = |place: usize, keeps: Option<u16>| {
             let (members, bytes) = placement.left_on(place, keeps.unwrap_or(0));
@@ -95,7 +97,7 @@ impl System {
         };
         let nodes = topology.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone());
         let partial = nodes.filter_map(|(place, it)| Some(drain(place, Some(it.resize.keeps?))));
-        let (moved, obstacle) = (placement.moved(), placement.obstacle(topology, hears));
+        let (moved, obstacle) = (placement.moving.moved(), placement.obstacle(topology, hears));
         Some(MovesStatus {
             members_moved: moved.members,
             bytes_moved: moved.bytes,
@@ -108,8 +110,8 @@ impl System {
                 .map(|place| drain(place, None))
                 .chain(partial)
                 .collect(),
-            maintenance: placement.maintenance(now).map(maintenance).collect(),
-            lost_zones: placement.balance.lost_zones().into_iter().map(|az| az.0).collect(),
+            maintenance: placement.maintenance.nodes(now).map(maintenance).collect(),
+            lost_zones: placement.balance.layout.lost_zones().into_iter().map(|az| az.0).collect(),
             groups_sharing_zone: placement.balance.groups_sharing_zone() as u64,
             nodes_to_add: obstacle.map_or(0, |it| it.nodes_to_add() as u64),
             rebuilds_blocked_by: obstacle.map(|it| it.to_string()),

@@ -69,7 +69,7 @@ impl System {
             return false;
         }
         if !replication.holds_lease(group, now) {
-            lead.placement.reset_link_ages();
+            lead.placement.health.reset_link_ages();
             return false;
         }
         true
@@ -329,7 +329,7 @@ impl Control {
             let step = MemberStep::Settled { group, slot };
             return self.send_step(groups, requests, caller, step, now);
         }
-        let leader = self.system.leader().and_then(|lead| lead.placement.leader(child));
+        let leader = self.system.leader().and_then(|lead| lead.placement.groups.leader(child));
         if let Some(leader) = leader.filter(|leader| *leader != groups.me()) {
             let step = MemberStep::Unsettled { group, slot, child, caller };
             self.send_step(groups, requests, leader, step, now);

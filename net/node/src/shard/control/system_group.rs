@@ -144,7 +144,7 @@ impl System {
         // leader.
         self.random_seed = self.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
         let mut lead = SystemState::new(begin);
-        lead.placement.hasten(self.haste);
+        lead.placement.moving.hasten(self.haste);
         lead.creations.hash_seed = self.hash_seed;
         lead.credentials.node = self.encryption.clone();
         if let Some(replication) = replication {

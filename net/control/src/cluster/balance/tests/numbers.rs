@@ -66,7 +66,7 @@ impl Cluster {
 }
 
 #[test]
-fn groups_of_one_number_spread_over_all_shards_and_then_stay() {
+fn groups_on_one_shard_number_spread_over_all_shards_and_then_stay() {
     let clusters: [(&[u16], usize); 6] = [
         (&[4; 3], 17),
         (&[62; 3], 500),
@@ -141,8 +141,12 @@ fn a_node_drains_to_one_whose_aligned_shard_is_dead() {
 fn a_drain_counts_the_free_space_of_each_drive_once() {
     let mut cluster = Cluster::on_shard_0(&[2; 4], 4);
     (0..4).for_each(|index| cluster.set_load(index, Load { bytes: GIB, units: 0 }));
-    (0..2).for_each(|number| cluster.balance.set_free_bytes(shard_of(3, number), Some(3 * GIB)));
+    (0..2).for_each(|number| {
+        cluster.balance.disks.set_free_bytes(shard_of(3, number), Some(3 * GIB))
+    });
     assert!(matches!(cluster.balance.check_drain(0, &|_| true), Err(Refusal::Room { .. })));
-    cluster.balance.set_drive(shard_of(3, 1), 1);
+    let own_disk =
+        crate::cluster::balance::Disk { drive: 1, free_bytes: Some(3 * GIB), drive_bytes: None };
+    cluster.balance.disks.set(shard_of(3, 1), own_disk);
     assert_eq!(cluster.balance.check_drain(0, &|_| true), Ok(()));
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 fn with_delay(seconds: u64, mut world: World) -> World {
-    world.placement.enable_moves(false);
+    world.placement.moving.enable(false);
     world.placement.absences.rebuild_after_nanos = Some(seconds * Nanos::PER_SECOND);
     world
 }
@@ -62,7 +62,8 @@ fn a_second_silent_replica_or_a_drain_ends_the_delay() {
 
 #[test]
 fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
-    let rebuilding = |world: &World| world.placement.groups_rebuilding().count();
+    let rebuilding =
+        |world: &World| world.placement.groups.rebuilding(&world.placement.health).count();
     let events: [fn(&mut World); 4] =
         [|_| (), |it| it.down[2] = None, |it| it.kill(0), |it| it.kill(1)];
     for event in events {
@@ -91,7 +92,8 @@ fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
 
 #[test]
 fn a_drain_does_not_count_a_replica_whose_node_is_down() {
-    let rebuilding = |world: &World| world.placement.groups_rebuilding().count();
+    let rebuilding =
+        |world: &World| world.placement.groups.rebuilding(&world.placement.health).count();
     let mut world = with_delay(600, World::new(3, &[0, 1, 2, 2, 1], 1));
     world.loses = false;
     world.pass(20);
@@ -123,11 +125,13 @@ fn a_rebuild_counts_as_blocked_only_without_a_quorum_or_a_destination() {
         }
         victims.iter().for_each(|it| world.kill(*it));
         for _ in 0..20 * Nanos::PER_SECOND / STEP_NANOS {
-            let is_rebuilding = world.placement.groups_rebuilding().next().is_some();
+            let is_rebuilding =
+                world.placement.groups.rebuilding(&world.placement.health).next().is_some();
             assert!(!(victims.is_empty() && is_rebuilding && is_blocked(&world)));
             world.step();
         }
-        let is_rebuilding = world.placement.groups_rebuilding().next().is_some();
+        let is_rebuilding =
+            world.placement.groups.rebuilding(&world.placement.health).next().is_some();
         assert_eq!(is_rebuilding && is_blocked(&world), !victims.is_empty(), "{victims:?}");
     }
 }
@@ -165,7 +169,7 @@ fn the_stand_in_gets_the_data_if_a_second_replica_is_lost_and_no_shard_is_free()
 }
 
 #[test]
-fn every_group_becomes_complete_whatever_is_absent_for_how_long() {
+fn every_group_regains_three_replicas_after_random_absences() {
     let clusters: [&[u16]; 3] = [&[0, 1, 2, 0], &[0, 0, 1, 1, 2, 2], &[0; 5]];
     for seed in 0..90 {
         let azs = clusters[seed as usize % clusters.len()];

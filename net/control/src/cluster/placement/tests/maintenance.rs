@@ -6,7 +6,8 @@ const GROUP: GroupId = GroupId(0);
 
 impl World {
     fn announce(&mut self, node: usize, seconds: u64) {
-        let mut until: BTreeMap<usize, Nanos> = self.placement.maintenance(self.now).collect();
+        let mut until: BTreeMap<usize, Nanos> =
+            self.placement.maintenance.nodes(self.now).collect();
         until.insert(node, self.now + seconds * Nanos::PER_SECOND);
         self.placement.set_maintenance(until);
     }
@@ -25,7 +26,7 @@ impl World {
 /// One group on nodes 0 to 2. Node 2 has been absent for 30 of 60 announced seconds.
 fn during_maintenance(azs: &[u16]) -> World {
     let mut world = World::new(3, azs, 1);
-    world.placement.enable_moves(false);
+    world.placement.moving.enable(false);
     world.announce(2, 60);
     world.kill(2);
     world.pass(30);
@@ -38,7 +39,7 @@ fn a_log_replica_keeps_the_quorum_and_the_node_gets_its_place_back_without_a_cop
         let mut world = during_maintenance(&azs);
         assert_eq!(world.voters(), [(0, true), (1, true), (3, false)]);
         assert!(!world.kills_quorum(0) && !world.kills_quorum(1));
-        assert_eq!(world.placement.under_way().count(), 0, "it is no move");
+        assert_eq!(world.placement.moving.under_way().count(), 0, "it is no move");
         world.down[2] = None;
         if ends_at_return {
             world.announce(2, 0);
@@ -46,7 +47,7 @@ fn a_log_replica_keeps_the_quorum_and_the_node_gets_its_place_back_without_a_cop
         world.pass(5);
         assert_eq!(world.voters(), [(0, true), (1, true), (2, true)]);
         assert!(world.is_whole());
-        assert_eq!((world.copies, world.placement.moved().members), (0, 0));
+        assert_eq!((world.copies, world.placement.moving.moved().members), (0, 0));
     }
 }
 
@@ -86,7 +87,7 @@ fn every_group_becomes_complete_whatever_happens_during_maintenance() {
     for seed in 0..90 {
         let azs = clusters[seed as usize % clusters.len()];
         let mut world = World::new(seed, azs, 5);
-        world.placement.enable_moves(false);
+        world.placement.moving.enable(false);
         for _ in 0..600 {
             let (node, seconds) = (world.random.below(azs.len()), world.random.below(30));
             match world.random.below(40) {

@@ -7,7 +7,7 @@ impl World {
     pub(super) fn plan_anew(&mut self, balances: bool, drains: &BTreeSet<usize>) {
         let mut placement = Placement::new(self.replace_after);
         placement.set_nodes(&self.topology);
-        placement.enable_moves(balances);
+        placement.moving.enable(balances);
         placement.set_drains(drains);
         for (id, group) in &self.groups {
             let members = group.at.configuration.members().iter();
@@ -56,7 +56,7 @@ impl World {
 }
 
 #[test]
-fn a_node_becomes_empty_whoever_plans_it_and_whatever_died_before() {
+fn a_drain_finishes_despite_new_system_leaders_and_earlier_failures() {
     let clusters: [&[u16]; 5] =
         [&[0, 1, 2, 0], &[0, 0, 1, 1, 2, 2], &[0; 4], &[0, 1, 0, 1, 0], &[0; 7]];
     let mut left = 0;
@@ -128,7 +128,7 @@ fn a_node_that_joins_takes_its_share_and_then_nothing_moves() {
 }
 
 #[test]
-fn members_part_when_a_node_has_moved_into_the_zone_of_another() {
+fn groups_are_spread_again_after_a_node_moves_into_another_nodes_zone() {
     for seed in 0..10 {
         let mut world = World::new(8_000 + seed, &[0, 1, 2], 6);
         world.topology = topology(&[1, 1, 2, 0]);

@@ -113,7 +113,7 @@ fn groups_share_a_zone_once_another_was_down_for_the_delay_and_move_back_when_it
     world.pass_with(10, 2);
     assert!(world.is_whole_with(2));
     assert_eq!((world.obstacle(), world.placement.balance.groups_sharing_zone()), (None, 6));
-    assert_eq!(world.placement.balance.lost_zones(), [Az(3)].into());
+    assert_eq!(world.placement.balance.layout.lost_zones(), [Az(3)].into());
     assert_eq!(world.founding_nodes(), [0, 1, 3, 4].into());
 
     world.down[2] = None;
@@ -152,7 +152,10 @@ fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones(
     // A slow spare would be dropped if the group's rule changed whenever the shard is asked again.
     for _ in 0..300 {
         world.step();
-        assert_eq!(world.placement.zone_rule_of(INTERRUPTED), ZoneRule::Pairs);
+        assert_eq!(
+            world.placement.zones.rule_of(INTERRUPTED, &world.placement.balance.layout),
+            ZoneRule::Pairs
+        );
     }
     world.step_until(|it| it.obstacle() == Some(Obstacle::Space(1)));
     assert_eq!(world.votes(INTERRUPTED), 2);
@@ -166,7 +169,9 @@ fn a_removed_replica_in_the_third_zone_does_not_lift_the_limits_on_shared_zones(
 #[test]
 fn a_shard_that_declined_and_then_reports_no_drive_lets_no_group_share_a_zone_before_the_delay() {
     let (mut world, peer) = (after_interrupted_replacement(), super::super::peer_of(2, ShardId(0)));
-    world.step_until(|it| it.placement.zone_rule_of(INTERRUPTED) == ZoneRule::Pairs);
+    world.step_until(|it| {
+        it.placement.zones.rule_of(INTERRUPTED, &it.placement.balance.layout) == ZoneRule::Pairs
+    });
     for _ in 0..DELAY_SECONDS - 1 {
         world.placement.absences.note_driveless(peer, world.now);
         world.pass_with(1, 2);
@@ -184,7 +189,7 @@ fn a_group_with_three_storage_replicas_shares_no_zone_for_a_shard_that_declines(
 }
 
 #[test]
-fn a_new_planner_ends_a_move_with_one_leader_transfer_whichever_member_leads() {
+fn a_new_system_leader_ends_a_move_with_one_leader_transfer_whichever_member_leads() {
     for (groups, leader) in (1..=8).flat_map(|groups| (0..4).map(move |it| (groups, it))) {
         // Two nodes of one zone are the preferred new leaders, so each would transfer leadership to the other.
         let mut world = World::in_zones(1, &[1, 1, 2, 3], groups);
@@ -280,7 +285,7 @@ fn a_zone_that_only_the_system_leader_does_not_reach_is_not_lost() {
     world.watcher = Some(0);
     world.break_link(0, 2);
     world.pass_with(2 * DELAY_SECONDS, 1);
-    assert!(world.placement.balance.lost_zones().is_empty());
+    assert!(world.placement.balance.layout.lost_zones().is_empty());
 }
 
 #[test]
