@@ -201,20 +201,53 @@ fn no_file_outgrows_its_idea() {
     assert_none("files of more than 800 lines", findings);
 }
 
-/// The number of functions in the `impl` blocks of `name`, as rustfmt lays them out.
+/// The identifier at the start of `text`.
+fn first_name(text: &str) -> &str {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+}
+
+/// The type of the `impl` block whose text after the keyword is `block`. None if the block implements a trait.
+fn type_of_impl(block: &str) -> Option<&str> {
+    let (mut header, _) = block.split_once('{')?;
+    if header.starts_with('<') {
+        let mut depth = 0;
+        let (end, _) = header.char_indices().find(|(at, c)| {
+            depth += i32::from(*c == '<') - i32::from(*c == '>' && !header[..*at].ends_with('-'));
+            depth == 0
+        })?;
+        header = &header[end + 1..];
+    }
+    let header = header.split("\nwhere").next()?;
+    let path = header.split('<').next()?.trim();
+    (!has_word(header, "for")).then(|| first_name(path.rsplit("::").next().unwrap_or(path)))
+}
+
+/// The number of functions in the inherent `impl` blocks of `name`, as rustfmt lays them out.
 fn count_methods(text: &str, name: &str) -> usize {
-    let opening = format!("\nimpl {name} {{\n");
-    let blocks = text.split(&opening).skip(1);
+    let blocks = text.split("\nimpl").skip(1).filter(|block| type_of_impl(block) == Some(name));
     let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"));
     lines.filter(|line| !line.starts_with("     ") && code_of(line).contains(" fn ")).count()
 }
 
 #[test]
-fn the_store_and_the_archive_leave_the_work_to_their_parts() {
+fn methods_are_counted_in_plain_and_generic_impl_blocks_but_not_in_those_of_traits() {
     let sample =
         "\nimpl A {\n    /// A fn here.\n    fn a() {}\n    pub(super) fn b() {}\n}\nfn c() {}";
     assert_eq!((count_methods(sample, "A"), count_methods(sample, "B")), (2, 0));
+    for (header, methods) in [
+        (" A<'_> ", 1),
+        ("<T: Fn() -> Vec<u8>> super::A<T> ", 1),
+        ("<T> A<T>\nwhere\n    T: for<'a> B<'a>,\n", 1),
+        (" Display for A ", 0),
+        (" Ab ", 0),
+    ] {
+        let text = format!("\nimpl{header}{{\n    fn a() {{}}\n}}\n");
+        assert_eq!(count_methods(&text, "A"), methods, "{header}");
+    }
+}
 
+#[test]
+fn the_store_and_the_archive_leave_the_work_to_their_parts() {
     let sources = sources();
     let storage = sources.iter().filter(|source| source.path.starts_with("storage/src/"));
     let methods: usize = storage.map(|source| count_methods(source.production(), "Store")).sum();
@@ -225,13 +258,22 @@ fn the_store_and_the_archive_leave_the_work_to_their_parts() {
 
 #[test]
 fn no_type_of_the_control_plane_has_more_than_60_methods() {
-    let folders = ["net/node/src/", "net/control/src/"];
-    let is_wanted = |it: &Source| folders.iter().any(|folder| it.path.starts_with(folder));
-    let net = Vec::from_iter(sources().into_iter().filter(is_wanted));
-    for name in ["SystemState", "Catalog", "Control", "System"] {
-        let methods: usize = net.iter().map(|it| count_methods(it.production(), name)).sum();
-        assert!((1..=60).contains(&methods), "{name} has {methods} methods");
+    let (sources, mut findings) = (sources(), Vec::new());
+    // A type that is defined in the folder may have `impl` blocks anywhere in its crate.
+    for (package, folder) in [("net/control/src/", ""), ("net/node/src/", "shard/control")] {
+        let files = sources.iter().filter(|it| it.path.starts_with(package));
+        let defining = files.clone().filter(|it| it.path[package.len()..].starts_with(folder));
+        let lines = defining.flat_map(|it| it.production().lines()).map(code_of);
+        let defined = lines.filter_map(|it| it.split_once("struct ").or(it.split_once("enum ")));
+        let mut most = 0;
+        for name in BTreeSet::from_iter(defined.map(|(_, rest)| first_name(rest))) {
+            let methods: usize = files.clone().map(|it| count_methods(it.production(), name)).sum();
+            findings.extend((methods > 60).then(|| format!("{package}: {name} has {methods}")));
+            most = most.max(methods);
+        }
+        assert!(most > 0, "no type with methods is defined in {package}{folder}");
     }
+    assert_none("types with more than 60 methods; divide them by their state", findings);
 }
 
 #[test]
