@@ -1,5 +1,9 @@
-//! The verdict on each shard: current, slow, stalled or unreachable. Leadership, placement, `/health`, the status and
-//! the alerts all use [`Members::condition`].
+//! The verdict on each shard: current, slow, stalled or unreachable. Leadership, `/health`, the status and the alerts
+//! all use [`Members::condition`].
+//!
+//! Placement and the published routes act only after a timeout, so they read how long a shard has been silent
+//! (`Replication::missed_nanos`). Unlike the verdict, that duration also covers shards with which this one exchanges no
+//! heartbeats. Placement reads the same notices of stalled disks as the verdict does.
 //!
 //! | condition | evidence | leads | its replicas |
 //! |---|---|---|---|
