@@ -100,7 +100,7 @@ impl GroupTable {
         true
     }
 
-    /// Stores a report from the leader on the shard `from`. Returns false if the group is unknown or has a newer report.
+    /// Stores a report from the leader on `from`. Returns false if the group is unknown or has a newer report.
     pub(super) fn record(&mut self, from: Peer, report: GroupReport) -> bool {
         let Some(group) = self.groups.get_mut(&report.group) else { return false };
         let order = |report: &GroupReport| (report.ballot, report.at.slot);

@@ -78,7 +78,7 @@ pub(super) struct Failures(BTreeMap<Peer, Failure>);
 
 impl Failures {
     /// Tracks the waiting period that a shard must pass after a failure before it gets leaders back. Restarts that
-    /// period for each shard that is not working, and ends the periods that have elapsed. Returns whether any has ended.
+    /// period for each shard that is not working, and ends the periods that have elapsed. Returns whether any ended.
     pub(super) fn advance(&mut self, now: Nanos, health: &Health, haste: u64) -> bool {
         for peer in health.shards() {
             if !health.is_working(peer) {
