@@ -48,7 +48,8 @@ const ROUND_TRIP_NANOS_MAX: u64 = Nanos::PER_SECOND;
 /// The steady time as a node has last saved it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRun {
-    /// The kernel's id of the boot, within which the monotonic clock goes on; empty if it is unknown.
+    /// The kernel's id of the boot, within which the monotonic clock goes on. Empty if it is unknown, or if the steady
+    /// time is [from an earlier boot](WallClock::is_from_last_boot).
     pub boot: String,
     /// The steady time's zero.
     pub zero_millis: u64,
@@ -137,7 +138,7 @@ impl WallClock {
     /// Whether to [accept](WallClock::accept) the time as soon as the kernel reports the system clock as synchronized.
     #[must_use]
     pub fn awaits_synchronized(&self) -> bool {
-        self.is_from_last_boot && self.steady.is_some() && self.error_millis() == 0
+        self.is_from_last_boot() && self.error_millis() == 0
     }
 
     /// The steady time, unless it is only that of the last shutdown.
@@ -226,10 +227,16 @@ impl WallClock {
         self.agreed.max(self.steady.unwrap_or(0)).max(0) as u64
     }
 
-    /// The zero of the steady time; 0 until that is confirmed.
+    /// The zero of the steady time; 0 until that is known.
     #[must_use]
     pub fn steady_zero_millis(&self) -> u64 {
-        self.confirmed().unwrap_or(0).max(0) as u64
+        self.steady.unwrap_or(0).max(0) as u64
+    }
+
+    /// Whether the steady time only runs on from the shutdown before a reboot.
+    #[must_use]
+    pub fn is_from_last_boot(&self) -> bool {
+        self.is_from_last_boot && self.steady.is_some()
     }
 
     /// How far the agreed time has jumped ahead, until the jump is undone or accepted. Expiry lags behind timestamps

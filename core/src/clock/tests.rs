@@ -128,6 +128,7 @@ fn a_jump_across_a_restart_of_all_nodes_expires_nothing_early() {
             assert_eq!(nodes.run(&vec![jump; count], 5_000), vec![(expiry, jump); count]);
             for clock in nodes.clocks.iter().flatten() {
                 assert_eq!(clock.awaits_synchronized(), boot == "other");
+                assert_eq!(clock.steady_zero_millis(), (TRUE_MILLIS + expiry) as u64);
             }
         }
     }
@@ -139,7 +140,8 @@ fn a_jump_across_a_restart_of_all_nodes_expires_nothing_early() {
 fn after_a_reboot_of_all_nodes_the_first_synchronized_clock_settles_the_time() {
     let mut nodes = Nodes { last_run: last_run("other", -DAY), ..Nodes::new(3) };
     nodes.run(&[0; 2], 5);
-    assert_eq!(nodes.run(&[0, 0, 5 * DAY], 5), [(-DAY, 0); 3]);
+    // Each node's time runs on from its own start.
+    assert_eq!(nodes.run(&[0, 0, 5 * DAY], 5), [(-DAY, 0), (-DAY, 0), (-DAY - 5_000, 0)]);
     let awaiting = nodes.clocks.iter().flatten().map(WallClock::awaits_synchronized);
     assert_eq!(Vec::from_iter(awaiting), [true, true, false], "an outvoted clock has no say");
     nodes.clocks[1].as_mut().unwrap().accept();

@@ -398,6 +398,8 @@ shard_metrics! {
     Gauge clock_jump_nanoseconds;
     /// The machine's boot time since 1970, ignoring a recent clock jump; 0 until the shard has checked its clock.
     Gauge clock_boot_time_microseconds;
+    /// 1 while data expires by the time of the shutdown before a reboot, because no clock is synchronized.
+    Gauge clock_from_last_boot;
     /// How far the timestamps of a partition that this shard leads are in the future; 0 up to two seconds.
     Gauge timestamps_ahead_nanoseconds;
     /// Members that have stopped because their log contradicts their leader's.

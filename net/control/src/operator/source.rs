@@ -49,8 +49,12 @@ impl NodeSource {
         let error = greatest(|it| it.clock_error_nanoseconds.get()).map(|it| {
             format!("this node's clock is {it} from the cluster's; fix its time synchronization")
         });
-        let jump = greatest(|it| it.clock_jump_nanoseconds.get()).map(|it| {
-            format!("the time has jumped by {it}; correct it, or run `forebay admin accept-time`")
+        let has_rebooted = greatest(|it| it.clock_from_last_boot.get()).is_some();
+        let jump = greatest(|it| it.clock_jump_nanoseconds.get()).map(|it| match has_rebooted {
+            true => format!(
+                "expiry lags by {it} since a reboot; synchronize the clock, or run `forebay admin accept-time`"
+            ),
+            false => format!("the time has jumped by {it}; correct it, or run `forebay admin accept-time`"),
         });
         let ahead = greatest(|it| it.timestamps_ahead_nanoseconds.get())
             .map(|it| format!("timestamps are {it} in the future; see `forebay archive status`"));

@@ -42,7 +42,9 @@ impl Timekeeping {
 
     /// Whether the time is unconfirmed, or has jumped and may jump back.
     pub(in crate::shard) fn is_doubtful(&self) -> bool {
-        let is_doubtful = |it: &WallClock| it.steady_zero_millis() == 0 || it.jump_millis() != 0;
+        let is_doubtful = |it: &WallClock| {
+            it.steady_zero_millis() == 0 || it.is_from_last_boot() || it.jump_millis() != 0
+        };
         self.last_run.is_some() || self.wall.as_ref().is_some_and(is_doubtful)
     }
 
@@ -155,6 +157,7 @@ impl Groups {
             is_new.then_some(millis as f64 / 1e3)
         };
         if self.clock.last_run.is_none() {
+            metrics.clock_from_last_boot.set(wall.is_from_last_boot().into());
             metrics.clock_boot_time_microseconds.set(wall.steady_zero_millis() * 1_000);
         }
         let is_first = self.context.shard.0 == 0;
