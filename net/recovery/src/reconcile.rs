@@ -76,14 +76,20 @@ pub(crate) async fn archived(archive: &Archive, folder: ClusterId) -> crate::Res
     Ok(copy)
 }
 
+/// The tables whose kept streams prove that they were deleted.
+pub(crate) fn deleted_bases(catalog: &CatalogImage) -> BTreeSet<TableId> {
+    let kept = catalog.tables.values().filter(|it| it.settings.deleted_base.is_some());
+    kept.filter_map(|it| Some(TableId(it.settings.derived.as_ref()?.table))).collect()
+}
+
 /// Takes what is newer in the archive's copy, whose tables have no feature states. Returns warnings.
 pub(crate) fn merge_archived(
     catalog: &mut CatalogImage,
     archived: &CatalogImage,
     now_micros: u64,
 ) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (id, table) in &archived.tables {
+    let (mut warnings, deleted) = (Vec::new(), deleted_bases(catalog));
+    for (id, table) in archived.tables.iter().filter(|it| !deleted.contains(it.0)) {
         let known = catalog.tables.get(id);
         if known.is_some_and(|it| {
             it.record.status == TableStatus::Deleting

@@ -140,6 +140,24 @@ fn a_definition_from_the_archive_gets_a_feature_state_or_keeps_the_known_one() {
 }
 
 #[test]
+fn the_archive_brings_back_no_table_whose_kept_stream_proves_its_deletion() {
+    use forebay_core::table::{DeletedBase, Derived};
+    let (stream, archived) = (TableId(2), catalog(TABLE, TableStatus::Active));
+    let mut known = catalog(stream, TableStatus::Active);
+    let TableImage { record, settings, .. } = known.tables.get_mut(&stream).unwrap();
+    settings.derived = Some(Derived { table: TABLE.0, created: 0, index: None, is_ready: true });
+    settings.deleted_base = Some(Box::new(DeletedBase {
+        name: record.name.clone(),
+        schema: record.schema.clone(),
+        streams: Vec::new(),
+        revision: 1,
+        is_complete: true,
+    }));
+    crate::reconcile::merge_archived(&mut known, &archived, 0);
+    assert!(known.tables.keys().eq([&stream]));
+}
+
+#[test]
 fn a_lease_without_followers_is_no_quorum() {
     let leader = ReplicaReport { activity: Activity::Serving, ..replica(7, 0, [0, 1, 2]) };
     assert_eq!(judge([leader.clone()])[&GroupId(7)].quorum, Quorum::Electing);

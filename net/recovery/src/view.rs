@@ -150,8 +150,11 @@ impl View {
                 now_micros,
             ));
         }
+        let deleted = reconcile::deleted_bases(&self.catalog);
         for (id, groups) in ranges::by_table(&self.groups) {
-            if self.catalog.tables.contains_key(&id) || groups.iter().all(|it| is_new(it.newest()))
+            if self.catalog.tables.contains_key(&id)
+                || deleted.contains(&id)
+                || groups.iter().all(|it| is_new(it.newest()))
             {
                 continue;
             }

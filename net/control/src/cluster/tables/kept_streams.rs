@@ -9,7 +9,7 @@
 //! partitions a last configuration without a stream, which ends their shards.
 //!
 //! **Rule (kept streams).** A kept stream ends with the last write to its table, or is dropped as a whole. So no consumer
-//! misses a record unknowingly.
+//! misses a record unknowingly. Only a forced recovery can lose its last records, as it can any stream's.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -197,12 +197,12 @@ pub fn expire(state: &mut SystemState, expiry_micros: impl FnOnce() -> Option<u6
     }
 }
 
-/// Drops a kept stream that lacks records, because a recovery has lost writes of the table `id`: the stream table itself,
-/// or its deleted base table.
-pub(crate) fn discard_after_loss(state: &mut SystemState, id: TableId) {
+/// Drops a kept stream that lacks records after a recovery of the table `id`: the stream's deleted base table, or the
+/// stream table itself if a range of it `is_emptied`. A survivor's records stay, as those of a live table's stream do.
+pub(crate) fn discard_after_loss(state: &mut SystemState, id: TableId, is_emptied: bool) {
     abandon(state, id, "a recovery has lost its last changes");
     let base = state.catalog.settings(id).and_then(|it| it.deleted_base.as_ref());
-    if let Some(base) = base.filter(|_| state.catalog.is_usable(id)) {
+    if let Some(base) = base.filter(|_| is_emptied && state.catalog.is_usable(id)) {
         tracing::warn!(
             "deleting the stream of the deleted table {}, which has lost records",
             base.name

@@ -48,7 +48,7 @@ impl SystemState {
     /// and its stream. The flag beside a table's id is true if one of that table's key ranges has lost all its data,
     /// and restarts empty.
     pub fn resync(&mut self, base: TableId, lost: &BTreeSet<(TableId, bool)>, now_micros: u64) {
-        lost.iter().for_each(|it| super::kept_streams::discard_after_loss(self, it.0));
+        lost.iter().for_each(|it| super::kept_streams::discard_after_loss(self, it.0, it.1));
         let Some(mut state) = self.catalog.settings(base).map(|it| it.feature_state.clone()) else {
             return;
         };

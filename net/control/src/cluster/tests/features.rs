@@ -242,6 +242,21 @@ fn a_full_disk_or_an_operator_drops_a_deleted_tables_stream() {
 }
 
 #[test]
+fn a_recovery_drops_a_deleted_tables_stream_only_if_a_range_has_no_survivor() {
+    for is_emptied in [false, true] {
+        let (mut world, shop) = World::with_index();
+        world.state.delete(shop);
+        let report = world.await_drain(shop);
+        world.state.report_progress(shop, &report).unwrap();
+        world.settle_derived();
+        let kept = world.kept_stream("~").unwrap();
+        world.state.resync(shop, &[(kept, is_emptied)].into(), 1);
+        world.settle_derived();
+        assert_eq!(world.kept_stream("~").is_none(), is_emptied);
+    }
+}
+
+#[test]
 fn a_repeated_rebuild_request_begins_one_backfill() {
     let (mut world, shop) = World::with_index();
     world.report_backfilled(shop);
