@@ -250,6 +250,18 @@ class Triggers(Case):
         self.assertIn("waiting up to 1 s", forebay(*self.command, self.function.url, "--wait-for-table", "1s").stderr)
         self.assertEqual(forebay(*self.command, self.function.url, "--redeliver", "--failure-table", "misspelt").returncode, 2)
 
+    def test_the_streams_of_deleted_successors_are_delivered_though_the_last_table_has_none(self):
+        process = self.start()
+        process.terminate()
+        process.wait(120)
+        for version, settings in enumerate([STREAM, {}]):
+            self.put("a", version)
+            self.table.delete()
+            self.table.wait_until_not_exists(WaiterConfig={"Delay": 1})
+            self.client.create_table(**definition(self.table.name, **settings))
+        process = self.start("--wait-for-table", "1s")
+        self.assertEqual((process.wait(120), self.function.seen), (1, {"a": [0, 1]}))
+
     def test_rows_in_the_shared_tables_are_still_used_and_no_new_failure_goes_there(self):
         shared = ["--state-table", "forebay-triggers", "--failure-table", "forebay-trigger-failures"]
         for version, options in enumerate([shared, []]):

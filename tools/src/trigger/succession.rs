@@ -38,13 +38,18 @@ pub(super) async fn deliver_stream(
             )
             .await?;
     }
-    let Some(latest) = await_table(&store.endpoint, args, should_stop).await? else {
-        return Ok(false);
+    // A successor that was deleted too has left a stream, and needs no wait.
+    let next = match listed_successor(trigger).await? {
+        Some(next) => next,
+        None => match await_table(&store.endpoint, args, should_stop).await? {
+            Some(latest) if latest == store.stream => {
+                console::note("the stream is disabled, and has no more records");
+                return Ok(false);
+            }
+            Some(latest) => listed_successor(trigger).await?.unwrap_or(latest),
+            None => return Ok(false),
+        },
     };
-    if latest == store.stream {
-        console::note("the stream is disabled, and has no more records");
-        return Ok(false);
-    }
     if is_delivered {
         trigger
             .report_gap(
@@ -53,18 +58,21 @@ pub(super) async fn deliver_stream(
             )
             .await?;
     }
-    let labels = match stream_labels(&store.endpoint, &args.table).await {
-        // The table was deleted once more.
-        Err(error) if error.is_gap() => Vec::new(),
-        labels => labels?,
-    };
-    let next = labels.into_iter().filter(|it| *it > store.stream).min();
-    store.advance(&next.unwrap_or(latest)).await.map(|()| true)
+    store.advance(&next).await.map(|()| true)
 }
 
-/// The ARN of a stream that a table of this name has left, unless the table exists.
+/// The label of the oldest stream after the current one.
+async fn listed_successor(trigger: &Trigger) -> Result<Option<String>> {
+    let Trigger { args, store, .. } = trigger;
+    match stream_labels(&store.endpoint, &args.table).await {
+        Err(error) if error.is_gap() => Ok(None),
+        labels => Ok(labels?.into_iter().filter(|it| *it > store.stream).min()),
+    }
+}
+
+/// The ARN of a stream that a table of this name has left, unless the table exists and has its own.
 pub(super) async fn stream_of_deleted(endpoint: &Endpoint, table: &str) -> Result<Option<String>> {
-    if endpoint.describe(table).await?.is_some() {
+    if endpoint.describe(table).await?.is_some_and(|it| latest_stream(&it, table).is_ok()) {
         return Ok(None);
     }
     match endpoint.ask("ListStreams", &json!({ "TableName": table })).await {

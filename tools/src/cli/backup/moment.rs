@@ -131,12 +131,12 @@ impl Moment {
         is_own.then(|| (time.and_then(Time::unix_millis), self.backup.clone()))
     }
 
-    /// The time for a restore of all tables.
     /// Whether the user has named no time.
     pub(super) fn is_default(&self) -> bool {
         self.time.is_none()
     }
 
+    /// The time for a restore of all tables.
     pub(super) fn when(&self) -> When {
         match self.time {
             None | Some(Time::Latest) => When::Latest,
