@@ -59,25 +59,23 @@ impl Resource {
                 return Err(format!("{region} is no region"));
             }
             check_account(account)?;
-        } else if !is_other_service(name)
-            && [":table/", ":role/"].iter().any(|it| text.contains(it))
-        {
-            return Err(format!("expected the service dynamodb or iam, not {name:?}"));
+        } else if !is_other_service(name) && name != "sts" {
+            return Err(format!("expected dynamodb, iam or another known service, not {name:?}"));
         }
-        if matches_tables && !matches_roles {
+        if matches_tables && !(matches_roles && can_begin_with(&path, "role/")) {
             check_table_path(&path, &pattern.outline())?;
         }
         Ok(Resource { matches_tables, matches_roles, path: pattern })
     }
 }
 
+fn can_begin_with(path: &str, kind: &str) -> bool {
+    path.starts_with(kind) || path.split_once(['*', '?']).is_some_and(|it| kind.starts_with(it.0))
+}
+
 /// Fails if the last part of a DynamoDB ARN could match nothing. `outline` has a star for each wildcard and variable.
 fn check_table_path(path: &str, outline: &str) -> Result<(), String> {
-    let is_known = ["table/", "global-table/"].iter().any(|kind| {
-        path.starts_with(kind)
-            || path.split_once(['*', '?']).is_some_and(|it| kind.starts_with(it.0))
-    });
-    if !is_known {
+    if !["table/", "global-table/"].iter().any(|kind| can_begin_with(path, kind)) {
         return Err(format!("the last part of a DynamoDB ARN begins with table/, unlike {path:?}"));
     }
     let is_foreign = |it: &char| !it.is_ascii_alphanumeric() && !"_.-/*".contains(*it);
@@ -85,6 +83,7 @@ fn check_table_path(path: &str, outline: &str) -> Result<(), String> {
         return Err(format!("no name of a table or index has the character {character:?}"));
     }
     match outline.split('/').collect::<Vec<_>>()[..] {
+        [_, "", ..] => Err("expected a table's name after table/".to_owned()),
         [_, table, part, ..]
             if !table.contains('*') && !part.contains('*') && !TABLE_PARTS.contains(&part) =>
         {

@@ -320,6 +320,11 @@ fn a_mistyped_or_foreign_arn_is_rejected_and_counts_against_the_request_once_sto
         ("arn:aws:dynamodb:table/Game*", false),
         ("arn:dynamodb:us-east-1:000000000000:table/Game*", false),
         ("arn:aws:dynamdb:*:*:table/GameScores", false),
+        ("arn:aws:dynamdb:*:*:*", false),
+        ("arn:dynamodb:us-east-1:000000000000:*", false),
+        ("arn:aws:*:*:*:tabel/GameScores", false),
+        ("arn:aws:*:*:*:table/ GameScores", false),
+        ("arn:aws:dynamodb:*:*:table/", false),
         ("arn:aws:dynamodb:*:*:table/GameScores/", false),
         ("arn:aws:dynamodb:*:*:table/Game Scores", false),
         ("arn:aws:dynamodb:123456789012:*", false),
@@ -338,7 +343,12 @@ fn a_mistyped_or_foreign_arn_is_rejected_and_counts_against_the_request_once_sto
         }
         assert_eq!(stored("Deny", "Resource", "table/a") == Effect::Silent, spares_others, "{arn}");
     }
-    let valid = ["arn:aws:dynamodb:*", "arn:aws:dynamodb:eu-west-1:*", "arn:aws:s3:::a b/*"];
+    let valid = [
+        "arn:aws:*:*:*:role/a",
+        "arn:aws:dynamodb:*",
+        "arn:aws:dynamodb:eu-west-1:*",
+        "arn:aws:s3:::a b/*",
+    ];
     parse(Kind::Identity, json!({ "Effect": "Deny", "Action": "*", "Resource": valid })).unwrap();
 }
 
