@@ -85,6 +85,16 @@ class Leaks(Case):
         self.addCleanup(stop.set)
         eventually(lambda: KEY in self.cluster.admin("heat", "payroll", *self.node))
 
+    def denied_the_payroll(self):
+        """A client that may read every table, except by the payroll's resource policy."""
+        client = self.cluster.client(self.cluster.create_key("analyst", "--read", "*"), config=ONCE)
+        arn = self.owner.describe_table(**TABLE)["Table"]["TableArn"]
+        analyst = {"AWS": "arn:aws:iam::000000000000:user/analyst"}
+        deny = {"Effect": "Deny", "Principal": analyst, "Action": "dynamodb:*", "Resource": arn}
+        self.owner.put_resource_policy(ResourceArn=arn, Policy=json.dumps({"Statement": deny}))
+        eventually(lambda: "explicit deny" in response_to(client.describe_table, **TABLE))
+        return client
+
     def files_outside_the_data_directories(self):
         """With the files that a node has open and has not named."""
         cluster = self.cluster
@@ -123,6 +133,9 @@ class Leaks(Case):
         eventually(lambda: is_throttled(other, key(0) | {"pk": {"S": "own"}}))
         for name in other.list_tables()["TableNames"]:
             seen += [(name, response_to(call, TableName=name)) for call in [other.scan, other.describe_table]]
+        denied = self.denied_the_payroll()
+        seen.append(("a Deny", response_to(denied.scan, TableName="payroll.trigger-failures", ConsistentRead=True)))
+        self.assertIn("table/payroll with an explicit deny", seen[-1][1])
         for server in [*cluster.nodes, *cluster.memds, cluster.https, cluster.http]:
             seen += [(path, page(server, path)) for path in PAGES]
         seen += self.files_outside_the_data_directories()

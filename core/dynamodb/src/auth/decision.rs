@@ -13,6 +13,11 @@ use super::session::{Claims, Source};
 use super::{Directory, Grants, KeyInfo, RetryIds, Rights};
 use crate::http::Request;
 
+/// The table whose items a trigger copies into `table`, if that has the default name of a failure table.
+pub(crate) fn source_of_failures(table: &str) -> Option<&str> {
+    table.strip_suffix(".trigger-failures")
+}
+
 /// Policies with their names.
 type Policies = Vec<(String, Arc<Policy>)>;
 
@@ -87,9 +92,10 @@ impl<'a> Caller<'a> {
         self.resources = self.resources.map(|it| it.of_deleted(table, stream).unwrap_or(it));
     }
 
-    /// Whether the table or its streams have a policy.
+    /// Whether the table or its streams have a policy, or the [source](source_of_failures) of its items has.
     pub(crate) fn has_resource_policy(&self, table: &str) -> bool {
-        self.resources.is_some_and(|it| it.policies.contains_key(table))
+        let has = |table: &str| self.resources.is_some_and(|it| it.policies.contains_key(table));
+        has(table) || source_of_failures(table).is_some_and(has)
     }
 
     pub(crate) fn authority(&self, origin: Origin) -> Authority {

@@ -35,7 +35,7 @@ mod verifier;
 
 pub use commands::{AccessAnswer, AccessCommand};
 pub use decision::Caller;
-pub(crate) use decision::{Authority, Origin, Principal, Reason};
+pub(crate) use decision::{Authority, Origin, Principal, Reason, source_of_failures};
 pub use directory::Directory;
 pub(crate) use directory::{StreamId, Tags};
 pub use entries::{

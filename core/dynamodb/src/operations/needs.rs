@@ -21,7 +21,7 @@ use super::capacity::Report;
 use super::index_read::IndexRead;
 use super::write_request::{self, WriteRequest};
 use super::{Context, Operation};
-use crate::auth::{Authority, Reason, Right};
+use crate::auth::{Authority, Reason, Right, source_of_failures};
 use crate::error::{Error, Exception};
 use crate::expression::KeyCondition;
 
@@ -353,7 +353,22 @@ impl<'a> Asker<'a> {
     }
 
     pub(super) fn ask(&self, need: &Need<'_>) -> Asked {
-        self.decide(need)?.map_err(|reason| self.denial(need, reason))
+        self.decide(need)?.map_err(|reason| self.denial(need, reason))?;
+        self.heed_source(need)
+    }
+
+    /// A trigger's failure table holds any of its source's items. So a read of it is denied if the same action on all of
+    /// the source is.
+    fn heed_source(&self, need: &Need<'_>) -> Asked {
+        let is_read = need.returns_all || need.select.is_some();
+        let Some(source) = source_of_failures(need.table).filter(|_| is_read) else {
+            return Ok(());
+        };
+        let whole = Need { keys: Keys::All, ..Need::new(need.action, Right::Read, source) };
+        let tagged_table_id = self.tagged_table_id.get();
+        let asked = self.heed_denies(&whole.projecting(false));
+        self.tagged_table_id.set(tagged_table_id);
+        asked
     }
 
     /// Like [`Asker::ask`], but only a Deny objects.
