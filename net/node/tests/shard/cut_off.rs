@@ -14,7 +14,7 @@ use super::rights::{append_tagged, row};
 fn serves(cluster: &mut Cluster, place: usize, table: u64, client: Option<&str>) -> bool {
     let mut out = SendBuf::new();
     guard::append_router_request(&mut out, 0);
-    let read = Eventual { read: scan(table), staleness_max_millis: u32::MAX };
+    let read = Eventual { read: scan(table), staleness_max_millis: 0 };
     append_tagged(&mut out, 77, client, &row("", &read));
     cluster.connect_and_send(place, &out);
     cluster.millis(20);
@@ -51,6 +51,21 @@ fn a_cut_off_node_serves_applications_only_for_ten_seconds_or_at_an_operators_wo
         cluster.cut_off = None;
         cluster.millis(3_000);
     }
+}
+
+#[test]
+fn a_restart_gives_a_cut_off_node_no_new_ten_seconds() {
+    let cluster = &mut Cluster::new(1, &[0, 1, 2], 3);
+    let table = cluster.create_table("shop", 1).id.0;
+    cluster.millis(3_000);
+    cluster.kill(0);
+    cluster.cut_off = Some(0);
+    cluster.start(0);
+    cluster.millis(3_000);
+    assert_eq!([None, Some("operator.ada")].map(|it| serves(cluster, 0, table, it)), [false, true]);
+    cluster.cut_off = None;
+    cluster.millis(3_000);
+    assert!(serves(cluster, 0, table, None));
 }
 
 /// The places of the nodes with a member of the system group, and of the others.

@@ -26,7 +26,7 @@ const SEEK_NANOS: u64 = CUT_OFF_NANOS / 2;
 const LEADER_NANOS: u64 = 2 * Nanos::PER_SECOND;
 const RETRY_NANOS: u64 = 50 * Nanos::PER_MILLI;
 const CUT_OFF: &str = "this node refuses applications, because it has reached neither the system group's leader nor \
-    most nodes for 10 s; if the other nodes are down, an operator can run `forebay admin serve-alone`";
+    most nodes for 10 s or since its start; if the other nodes are down, an operator can run `forebay admin serve-alone`";
 
 /// What a shard knows of its contact with the cluster.
 #[derive(Debug, Default)]
@@ -34,6 +34,7 @@ pub(in crate::shard) struct Contact {
     /// The shard refuses applications from this time on, unless a check moves it.
     pub(in crate::shard) serves_until: Nanos,
     check_at: Nanos,
+    first_check_at: Option<Nanos>,
     /// For how long the shard had not heard most nodes, at the last check.
     silence_nanos: u64,
     /// When the system group's leader last showed that it leads.
@@ -75,9 +76,13 @@ impl Control {
         let leader_nanos = contact.leader_at.map_or(u64::MAX, |at| now.since(at));
         contact.serves_alone &= silence_nanos > 0 && leader_nanos > LEADER_NANOS;
         let used_nanos = if contact.serves_alone { 0 } else { silence_nanos.min(leader_nanos) };
-        contact.serves_until = now + CUT_OFF_NANOS.saturating_sub(used_nanos);
+        // A shard that has had no contact since its start may have been away for any time.
+        let uptime_nanos = now.since(*contact.first_check_at.get_or_insert(now));
+        let has_met = used_nanos == 0 || used_nanos + CHECK_NANOS < uptime_nanos;
+        contact.serves_until =
+            now + if has_met { CUT_OFF_NANOS.saturating_sub(used_nanos) } else { 0 };
 
-        let (is_cut_off, shard) = (now >= contact.serves_until, groups.context.shard.0);
+        let (is_cut_off, shard) = (used_nanos >= CUT_OFF_NANOS, groups.context.shard.0);
         groups.context.metrics.cut_off.set(is_cut_off.into());
         match (std::mem::replace(&mut contact.is_cut_off, is_cut_off), is_cut_off) {
             (false, true) => tracing::warn!("shard {shard}: {CUT_OFF}"),
