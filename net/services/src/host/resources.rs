@@ -67,7 +67,8 @@ impl Resources {
     pub fn check(&self) -> Result<Option<u64>, String> {
         let found =
             rustix::fs::fstatfs(create(&self.directory()?)?).map_err(|error| error.to_string())?;
-        let spare_bytes = found.f_bavail.saturating_sub(found.f_blocks / 10) * found.f_bsize as u64;
+        let spare_bytes =
+            found.f_bavail.saturating_sub(found.f_blocks / 10) * found.f_frsize as u64;
         Ok((found.f_type != TMPFS_MAGIC).then_some(spare_bytes))
     }
 }
