@@ -85,7 +85,12 @@ class Examples(ExampleCase):
     def test_python(self):
         burst = "from concurrent.futures import ThreadPoolExecutor\n"
         burst += f"list(ThreadPoolExecutor({CONNECTIONS}).map(lambda _: db.update_item(**%s), range({CALLS})))\n"
-        self.run_example("python", "orders.py", lambda it: it + burst % (ADD % "python"), sys.executable)
+
+        def with_burst(example):
+            # The broken connections use up the retry quota, so one timeout on a busy machine would fail a call.
+            return re.sub(r"_timeout=\d+", "_timeout=60", example) + burst % (ADD % "python")
+
+        self.run_example("python", "orders.py", with_burst, sys.executable)
 
     def test_javascript(self):
         burst = f"await Promise.all(Array.from({{ length: {CALLS} }}, () => db.updateItem(%s)));\n"

@@ -98,7 +98,7 @@ class Leaks(Case):
     def files_outside_the_data_directories(self):
         """With the files that a node has open and has not named."""
         cluster = self.cluster
-        data = tuple(f"{cluster.directory}/{it}/" for it in "abc")
+        data = tuple(f"{os.path.realpath(cluster.directory)}/{it}/" for it in "abc")
         paths = list(Path(cluster.directory).rglob("*"))
         paths += [it for node in cluster.nodes for it in Path(f"/proc/{node.process.pid}/fd").iterdir()]
         for path in paths:

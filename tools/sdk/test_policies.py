@@ -341,7 +341,7 @@ class Policies(Case):
             owner.create_table(**definition("heirs", StreamSpecification=stream, Tags=[{"Key": "team", "Value": team}]))
             owner.get_waiter("table_exists").wait(TableName="heirs", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
             arns[team] = owner.describe_table(TableName="heirs")["Table"]["LatestStreamArn"]
-            principal = {"AWS": f"arn:aws:iam::123456789012:user/heir-{team}"}
+            principal = {"AWS": f"arn:aws:iam::000000000000:user/heir-{team}"}
             actions = [f"dynamodb:{it}" for it in ["DescribeStream", "GetShardIterator", "GetRecords"]]
             allow = {"Statement": {"Effect": "Allow", "Principal": principal, "Action": actions, "Resource": "*"}}
             owner.put_resource_policy(ResourceArn=arns[team], Policy=json.dumps(allow))

@@ -130,7 +130,7 @@ class Transfers(Case):
 
     def test_the_commands_move_a_table_in_ranges_and_notice_a_missing_file(self):
         for file in range(3):
-            rows = "".join(f"{n // 3},{n % 3},{'x' * 100_000}\n" for n in range(70 * file, 70 * file + 71))
+            rows = "".join(f"{n // 3},{n % 3},{'x' * 100_000}\n" for n in range(70 * file, 70 * file + 70 + file // 2))
             (self.bucket / f"wide-{file}.csv").write_text("pk,sk,text\n" + rows)
         place = f"s3://{self.bucket.name}/wide"
         self.assertIn("211 items stored", self.command("import", "wide", place + "-", "--key", "pk:S", "--sort", "sk:N").stderr)
@@ -141,6 +141,8 @@ class Transfers(Case):
         self.assertIn("manifest counts 211", self.command("import", "wide-part", url).stderr)
         # Unlike ImportTable, the command leaves no incomplete table.
         eventually(lambda: "wide-part" not in self.client.list_tables()["TableNames"])
+        (self.bucket / "wide-twice.csv").write_text("pk,text\na,first\na,second\n")
+        self.assertIn("the key of another", self.command("import", "twice", place + "-twice", "--key", "pk:S").stderr)
 
     def test_only_an_unfinished_job_is_cancelled(self):
         arn = self.client.create_table(**definition("stuck"))["TableDescription"]["TableArn"]

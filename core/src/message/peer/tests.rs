@@ -151,7 +151,7 @@ fn golden_bytes_of_the_handshake() {
         "0400",                             // shard
         "0500",                             // az
         "1100",                             // protocol_oldest
-        "1100",                             // protocol_newest
+        "1200",                             // protocol_newest
         "01",                               // authentication
         "00000000000000",                   // padding
     );
@@ -159,7 +159,7 @@ fn golden_bytes_of_the_handshake() {
     let welcome = Welcome { hello, protocol: 1 };
     assert_eq!(hex(&bytes_of!(&welcome)), format!("{golden}{}", "0100000000000000"));
     let refused = HelloRefused::of(HelloRefusal::Crossing);
-    assert_eq!(hex(&bytes_of!(&refused)), "0b0011001100");
+    assert_eq!(hex(&bytes_of!(&refused)), "0b0011001200");
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn a_recovery_that_loses_records_drops_a_deleted_tables_stream() {
         world.state.delete(shop);
         world.await_drain(shop);
         let lost = if has_lost_base { shop } else { world.kept_stream("~").unwrap() };
-        world.state.resync(shop, &[(lost, false)].into(), 1);
+        world.state.resync(shop, &[(lost, !has_lost_base)].into(), 1);
         world.settle_derived();
         assert!(world.items.is_empty());
     }
