@@ -137,7 +137,7 @@ fn an_offer_has_its_golden_bytes_and_a_released_server_reads_past_it() {
     let mut out = SendBuf::new();
     crate::guard::append_router_request(&mut out, 0);
     let frame = split(&out).unwrap().unwrap();
-    assert_eq!(frame.payload, b"envelope\x01\0\0\0\0\0\0\0\x02\0");
+    assert_eq!(frame.payload, b"envelope\x01\x01\0\0\0\0\0\0\x02\0");
     assert_eq!((u32_at(&out, 28), frame.message_version), (0, 1));
     assert_eq!(frame.message::<ArchivedDescribeNodeRequest>().unwrap().protocol_version, 2);
 }
