@@ -69,7 +69,7 @@ impl Health {
         })
     }
 
-    /// Classifies every shard and link anew. Returns whether any has failed or recovered.
+    /// Recomputes the health of every shard and link. Returns whether any has failed or recovered.
     fn check<'a>(
         &mut self,
         now: Nanos,
