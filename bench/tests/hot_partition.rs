@@ -36,14 +36,14 @@ fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_f
     std::fs::write(dir.path().join("hot.toml"), text).unwrap();
     let common = format!("--target forebay://{} --table hot --scenario hot.toml", node.native());
     succeeds(&tool(&format!("load {common}"), dir.path()).output().unwrap());
-    let table = ask(&["admin", "table", node.value("native"), "hot", "--on-demand"]);
+    let table = ask(&["admin", "table", "--node", node.value("native"), "hot", "--on-demand"]);
     assert!(table.contains("1 partition: on demand"), "{table}");
 
     let run = format!("run {common} --warmup 0 --duration 600 --timeout 60000 --report hot");
     let mut load = OwnedChild(tool(&run, dir.path()).stdout(Stdio::null()).spawn().unwrap());
     let began = Instant::now();
     let wait_for = |what: &str, is_there: &dyn Fn(&str) -> bool| loop {
-        let top = ask(&["top", node.value("native"), "--once"]);
+        let top = ask(&["top", "--node", node.value("native"), "--once"]);
         if is_there(&top) {
             println!("{what} after {:.0} s:\n{top}", began.elapsed().as_secs_f64());
             return;
@@ -53,7 +53,7 @@ fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_f
     wait_for("throttle", &|top| top.contains("a partition is at its limit"));
     wait_for("division", &|top| top.contains("hot: split where its load halves"));
     wait_for("throughput", &|top| writes_of(top) * 10 >= WRITE_UNITS * 15);
-    let heat = ask(&["admin", "heat", node.value("native"), "hot"]);
+    let heat = ask(&["admin", "heat", "--node", node.value("native"), "hot"]);
     assert!(heat.contains("split where its load halves"), "{heat}");
 
     support::signal(&load.0, "INT");

@@ -157,12 +157,6 @@ impl KeySchema {
         self
     }
 
-    /// The schema of the table descriptions themselves.
-    #[must_use]
-    pub fn of_descriptions() -> KeySchema {
-        KeySchema::partition_only(NAME, KeyType::S)
-    }
-
     /// The partition key, and the sort key if there is one.
     pub fn keys(&self) -> impl Iterator<Item = &KeyAttribute> {
         std::iter::once(&self.partition).chain(&self.sort)

@@ -73,7 +73,7 @@ class Copies(Case):
         back.command.append("--overwrite")
         self.assertIn("has TTL enabled", back.run(code=2))
         other.update_time_to_live(TableName="moved", TimeToLiveSpecification={"Enabled": False, "AttributeName": "ends"})
-        split = lambda: forebay("admin", "split", self.dev.node, "--table", "moved", "--at", "key-0", "1").check_returncode()
+        split = lambda: forebay("admin", "split", "--node", self.dev.node, "--table", "moved", "--at", "key-0", "1").check_returncode()
         self.move(back, self.client, other, split)
         self.assertIn('"parent":"shardId', back.state.read_text())
 

@@ -84,10 +84,10 @@ class DerivedFailures(unittest.TestCase):
         self.addCleanup(ledger.end)
 
         def split():
-            cluster.admin("split", "--table", "ledger", nodes[0].ready["native"])
+            cluster.admin("split", "--table", "ledger", "--node", nodes[0].ready["native"])
 
         def restart(node):
-            listed = json.loads(cluster.admin("nodes", node.ready["native"], "--json"))
+            listed = json.loads(cluster.admin("nodes", "--node", node.ready["native"], "--json"))
             own = next(it for it in listed if it["native"][0] == node.ready["native"])
             file = pathlib.Path(node.file)
             for port in ["native", "peer"]:

@@ -113,7 +113,7 @@ class GlobalIndexes(Case):
             for n in range(200):
                 # The backfill skips a key of the wrong type.
                 batch.put_item(Item={"pk": f"p{n}", "sk": n, "color": "red" if n else 7})
-        split = forebay("admin", "split", self.dev.node, "--table", table.name, "--at", "p1")
+        split = forebay("admin", "split", "--node", self.dev.node, "--table", table.name, "--at", "p1")
         self.assertEqual(split.returncode, 0, split.stderr)
         table.update(AttributeDefinitions=attributes("color", "sk"), GlobalSecondaryIndexUpdates=[{"Create": index("late", ["color", "sk"])}])
         for n in range(150, 200):

@@ -26,7 +26,7 @@ class Pages(Case):
 
     def test_query_pages_ignore_a_partition_border_inside_the_partition_key(self):
         table = self.fill([{"pk": "p", "sk": n, "odd": n % 2} for n in range(12)], sort="N")
-        split = forebay("admin", "split", self.dev.node, "--table", table.name, "--at", "p", "4")
+        split = forebay("admin", "split", "--node", self.dev.node, "--table", table.name, "--at", "p", "4")
         self.assertEqual(split.returncode, 0, split.stderr)
         for forward in (True, False):
             order = list(range(12))[:: 1 if forward else -1]

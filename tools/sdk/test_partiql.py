@@ -60,7 +60,7 @@ class Statements(Case):
         sort_keys = ["a", "ab", "abc", "b", "ba", "c"]
         items = [{"pk": pk, "sk": sk, "n": len(sk)} for pk in "pqr" for sk in sort_keys]
         self.use(items, sort="S")
-        split = forebay("admin", "split", self.dev.node, "--table", self.table.name, "--at", "q", "b")
+        split = forebay("admin", "split", "--node", self.dev.node, "--table", self.table.name, "--at", "q", "b")
         self.assertEqual(split.returncode, 0, split.stderr)
         dice = random.Random(1)
 

@@ -277,7 +277,7 @@ class Ledger(unittest.TestCase):
         try:
             await_more_writes()
             # This node also has the access keys.
-            routes = json.loads(cluster.admin("routes", cluster.nodes[0].ready["native"], "--json"))
+            routes = json.loads(cluster.admin("routes", "--node", cluster.nodes[0].ready["native"], "--json"))
             leader = next(route["leader"] for route in routes if route["table"] is None)
             next(node for node in cluster.nodes if node.ready["native"] == leader).kill()
             await_more_writes()

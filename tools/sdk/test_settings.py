@@ -40,7 +40,7 @@ class Settings(Case):
         table.update(GlobalSecondaryIndexUpdates=[{"Update": {"IndexName": "by-color"} | warm}], **warm)
         active = warm["WarmThroughput"] | {"Status": "ACTIVE"}
         eventually(lambda: table.reload() or table.warm_throughput == table.global_secondary_indexes[0]["WarmThroughput"] == active)
-        eventually(lambda: "with 6 partition" in forebay("admin", "table", self.dev.node, table.name).stdout)
+        eventually(lambda: "with 6 partition" in forebay("admin", "table", "--node", self.dev.node, table.name).stdout)
         self.assertEqual(table.scan(IndexName="by-color")["Count"], 1)
         self.fails("ValidationException", "is PROVISIONED", table.update, OnDemandThroughput={"MaxReadRequestUnits": 1})
 

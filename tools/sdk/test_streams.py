@@ -96,7 +96,7 @@ class Streams(Case):
         self.shards(arn)
         for version in range(4):
             if version == 2:
-                split = forebay("admin", "split", self.dev.node, "--table", table.name, "--at", "k0")
+                split = forebay("admin", "split", "--node", self.dev.node, "--table", table.name, "--at", "k0")
                 self.assertEqual(split.returncode, 0, split.stderr)
             for key in range(10):
                 table.put_item(Item={"pk": f"k{key}", "version": version})

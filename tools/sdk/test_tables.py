@@ -110,7 +110,7 @@ class Capacity(Case):
     def test_declared_capacity_is_not_enforced_but_an_operators_is(self):
         table = self.create(ProvisionedThroughput=FIVE)
         self.assertIsNone(self.throttle_of(self.dev, table.name))
-        limited = forebay("admin", "table", self.dev.node, table.name, "--read-units", "5", "--write-units", "5")
+        limited = forebay("admin", "table", "--node", self.dev.node, table.name, "--read-units", "5", "--write-units", "5")
         self.assertEqual(limited.returncode, 0, limited.stderr)
         table.update(BillingMode="PAY_PER_REQUEST")
         self.assertEqual(self.throttle_of(self.dev, table.name)["Error"]["Code"], "ProvisionedThroughputExceededException")

@@ -124,7 +124,7 @@ class Triggers(Case):
                 for key in range(KEYS):
                     self.put(f"k{key}", version, **({"poison": True} if (key, version) == (3, 4) else {}))
 
-        split = lambda key: forebay("admin", "split", self.dev.node, "--table", self.table.name, "--at", key).check_returncode()
+        split = lambda key: forebay("admin", "split", "--node", self.dev.node, "--table", self.table.name, "--at", key).check_returncode()
         split("k0")
         doomed, survivor = both = [self.start("--lease", "3s", "--retries", "2", "--batch-size", "3", "--parallelization-factor", it) for it in ("10", "3")]
         write(0, 1)

@@ -47,7 +47,7 @@ class Vectors(Case):
         return describe().get("VectorIndexes", [])
 
     def groups(self):
-        return [it for _, it in json.loads(forebay("admin", "groups", self.dev.node, "--json").stdout)]
+        return [it for _, it in json.loads(forebay("admin", "groups", "--node", self.dev.node, "--json").stdout)]
 
     def write(self, table, keys, **more):
         puts = []
@@ -91,7 +91,7 @@ class Vectors(Case):
         self.client.delete_item(TableName=name, Key={"pk": {"S": "older than the index"}})
         # The middle of an index lies within its largest hash key.
         for table in {it["table"] for it in self.groups() if f".{name}." in f".{it['table']}."}:
-            split = forebay("admin", "split", self.dev.node, "--table", table)
+            split = forebay("admin", "split", "--node", self.dev.node, "--table", table)
             self.assertEqual(split.returncode, 0, split.stderr)
         self.write(name, range(250, 350))
         for key in range(0, 40, 2):

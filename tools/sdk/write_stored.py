@@ -67,7 +67,7 @@ def recovered(site, version, facts):
     client = site.route(node, facts["access_key"])
     assert contents(client, "orders") == orders(0)
     # The halves inherit the recovery.
-    site.run("admin", "split", node.at[1], "--table", "orders")
+    site.run("admin", "split", "--node", node.at[1], "--table", "orders")
     begin_jobs(site, node, client, facts)
     kill(node)
     (site.path / "unmounted").rename(site.path / "a1")
@@ -131,7 +131,7 @@ def replaced(site, version, facts):
     nodes, client = found(site, facts, configurations)
     if version >= 16:
         kill(nodes[2])
-        groups = lambda: json.loads(site.run("admin", "groups", nodes[0].at[1], "--json"))
+        groups = lambda: json.loads(site.run("admin", "groups", "--node", nodes[0].at[1], "--json"))
         until(lambda: all(sorted(it[1:] for it in group["members"]) == [[az, "storage"] for az in (0, 0, 1)] for _, group in groups()))
     time.sleep(1)
     kill(*nodes)

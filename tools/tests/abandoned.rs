@@ -95,7 +95,8 @@ fn a_node_finishes_abandoned_transactions_after_a_restart_and_a_deletion() {
     wait_for("committed", || client.get(kept.id.0, "half").is_some());
     wait_for("counted", || recovered("committed") > 0);
 
-    let heat = || stdout(&forebay(&["admin", "heat", &node.native().to_string(), "kept"]));
+    let heat =
+        || stdout(&forebay(&["admin", "heat", "--node", &node.native().to_string(), "kept"]));
     wait_for("contended", || {
         abandon(&mut client, [&kept, &other], "hot", is_decide);
         heat().contains("most for key \"hot\"")

@@ -97,7 +97,7 @@ async fn a_tables_limit_holds_whichever_way_clients_come() {
     let said = stderr(&forebay(&asked));
     assert!(said.contains("consumed 2 read units and 0 write units of table limited"), "{said}");
     let too_much = ["--read-units", "4000000", "--write-units", "1"];
-    let named = ["admin", "table", &at, "limited"];
+    let named = ["admin", "table", "--node", &at, "limited"];
     refused(&[&named[..], &too_much].concat(), 2, &["1334 partitions", "at most 1024"]);
     // From here on it saves what is not used.
     let began = Instant::now();
@@ -121,20 +121,22 @@ async fn a_tables_limit_holds_whichever_way_clients_come() {
     while written.load(Relaxed) < 1400 || !was_throttled {
         assert!(began.elapsed() < PATIENCE, "{} are written", written.load(Relaxed));
         tokio::time::sleep(Duration::from_millis(300)).await;
-        let heat = stdout(&forebay(&["admin", "heat", &at, "limited", "--json"]));
+        let heat = stdout(&forebay(&["admin", "heat", "--node", &at, "limited", "--json"]));
         let heat: serde_json::Value = serde_json::from_str(&heat).unwrap();
         assert_eq!(heat["capacity"]["write_units"], 200);
         let partitions = heat["partitions"].as_array().unwrap();
         assert_eq!(partitions.len(), 3);
         was_throttled |= partitions.iter().any(|one| one["writes_throttled"].as_u64() > Some(0));
     }
-    let top = stdout(&forebay(&["top", &at, "--once"]));
+    let top = stdout(&forebay(&["top", "--node", &at, "--once"]));
     assert!(top.contains("3 shards") && top.contains("\nlimited "), "{top}");
     let (written, seconds) = (written.load(Relaxed), began.elapsed().as_secs_f64());
     println!("{written} units in {seconds:.1} s");
     // It begins with a second's worth, and while servers begin another one may be granted twice.
     assert!(written as f64 <= 200.0 * (seconds + 2.0), "{written} units in {seconds:.1} s");
     writers.iter().for_each(|writer| writer.abort());
-    assert!(stdout(&forebay(&["admin", "heat", &at, "limited"])).contains("the first key"));
+    assert!(
+        stdout(&forebay(&["admin", "heat", "--node", &at, "limited"])).contains("the first key")
+    );
     node.stop();
 }

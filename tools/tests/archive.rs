@@ -93,8 +93,13 @@ async fn lose_a_cluster_and_restore_it(dir: &Path, keys: &str, options: &[&str])
     let recording = Recording::begin(&table);
     for victim in [1, 0, 2] {
         recording.wait_for_writes(or_soak(150, 500));
-        let split =
-            nodes.admin(&["split", &nodes.natives[victim].to_string(), "--table", "ledger"]);
+        let split = nodes.admin(&[
+            "split",
+            "--node",
+            &nodes.natives[victim].to_string(),
+            "--table",
+            "ledger",
+        ]);
         assert_eq!(code(&split), 0, "{}", stderr(&split));
         nodes.kill(victim);
         recording.wait_for_writes(or_soak(150, 500));

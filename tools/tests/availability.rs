@@ -116,7 +116,7 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
     assert_eq!(canary.metric(&format!("forebay_canary_alarm{{{alarm}}}")), 1);
     let status = ["status", "--http", &nodes.node(0).http().to_string()];
     wait_for("shown by another node", || succeeds(&status).contains(&words));
-    let top = succeeds(&[&["top", "--once", &native], &access[..]].concat());
+    let top = succeeds(&[&["top", "--once", "--node", &native], &access[..]].concat());
     assert!(top.starts_with("ALARM") && top.contains(&behind_link.to_string()), "{top}");
     let all = availability(nodes.natives[1], &access);
     let alarms = all["alarms"].as_array().unwrap().iter();
@@ -129,7 +129,7 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
         let tables: Vec<_> = led.map(|(_, member)| &member["table"]).collect();
         if tables.is_empty() {
             // A transfer that is accepted can still fail, and an election can undo it.
-            nodes.admin(&["move-leader", &node, "--group", "0", "--to", &node]);
+            nodes.admin(&["move-leader", "--node", &node, "--group", "0", "--to", &node]);
         }
         tables.contains(&&json!("forebay.canary")).then_some(())
     });
@@ -161,7 +161,7 @@ fn a_canary_probes_transactions_an_index_and_a_stream_and_sees_transactions_fail
     assert!(stderr(&refused).contains("transactions need this table"), "{refused:?}");
 
     let (failed, served) = (counts("transactions").failed(), counts("indexes").served());
-    succeeds(&["admin", "replace-transactions", &native, "--yes"]);
+    succeeds(&["admin", "replace-transactions", "--node", &native, "--yes"]);
     wait_for("seen", || {
         counts("transactions").failed() > failed && counts("indexes").served() > served
     });
@@ -304,7 +304,17 @@ async fn the_page_shows_keys_and_reports_as_text_in_a_browser_and_old_reports_ex
     let client = Client::connect(node.native(), ClientConfig::default()).await.unwrap();
     let (table, native) = (create(&client, "orders", 1).await, node.native().to_string());
     // Shards look for hot keys only in tables with a limit.
-    succeeds(&["admin", "table", &native, "orders", "--read-units", "3000", "--write-units", "50"]);
+    succeeds(&[
+        "admin",
+        "table",
+        "--node",
+        &native,
+        "orders",
+        "--read-units",
+        "3000",
+        "--write-units",
+        "50",
+    ]);
 
     let (now, journal) = (unix_seconds(), Mutex::new(Journal::new(Some(1), Vec::new())));
     let (view, endpoint) = (View::Canaries, Some(format!("endpoint {HOSTILE}")));

@@ -85,7 +85,7 @@ impl Things {
             })
         };
         repeat(configured).await.unwrap();
-        run_well(&["admin", "table", &self.node, TABLE, "--on-demand"], &[]);
+        run_well(&["admin", "table", "--node", &self.node, TABLE, "--on-demand"], &[]);
     }
 
     /// Each write moves its item's rows in both indexes.
@@ -113,7 +113,7 @@ impl Things {
     }
 
     fn split(&self) {
-        run_well(&["admin", "split", &self.node, "--table", TABLE, "--at", "3"], &[]);
+        run_well(&["admin", "split", "--node", &self.node, "--table", TABLE, "--at", "3"], &[]);
     }
 
     /// Whether a read of the index returns exactly the newest items.

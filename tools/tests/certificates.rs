@@ -17,7 +17,7 @@ fn known(nodes: &Nodes, place: usize) -> serde_json::Value {
 }
 
 fn end_plain_text(nodes: &Nodes) -> (i32, String) {
-    let output = nodes.admin(&["end-plain-text", &nodes.natives[0].to_string()]);
+    let output = nodes.admin(&["end-plain-text", "--node", &nodes.natives[0].to_string()]);
     (code(&output), stderr(&output) + &stdout(&output))
 }
 

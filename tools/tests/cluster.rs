@@ -193,7 +193,8 @@ async fn a_node_that_was_away_for_too_long_for_the_logs_gets_a_snapshot() {
     let group = large_at(&three, away)["group"].to_string();
     let (node, shard) = (three.natives[away].to_string(), (256 * away).to_string());
     // A node that has just restarted promises nothing for a lease length, so the command has to repeat the transfer.
-    let output = forebay(&["admin", "move-leader", &node, "--group", &group, "--to", &shard]);
+    let output =
+        forebay(&["admin", "move-leader", "--node", &node, "--group", &group, "--to", &shard]);
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     assert_eq!(three.leader("large"), away);
     for writer in 0..4 {
@@ -253,7 +254,11 @@ fn a_cluster_is_made_once_and_of_nodes_that_were_meant_for_one() {
         2,
         &["is a standalone node", "[cluster]"],
     );
-    refused(&["admin", "groups", &alone.native().to_string()], 2, &["is not in a cluster"]);
+    refused(
+        &["admin", "groups", "--node", &alone.native().to_string()],
+        2,
+        &["is not in a cluster"],
+    );
     let three = Nodes::start(dir.path(), 3);
     let names: Vec<String> = three.natives.iter().map(SocketAddr::to_string).collect();
     let twice = ["admin", "init", &names[0], &names[1], &names[1]];
@@ -262,8 +267,8 @@ fn a_cluster_is_made_once_and_of_nodes_that_were_meant_for_one() {
     three.init(3);
     refused(&["admin", "init", &names[0], &names[1]], 2, &["in cluster", "admin join"]);
     let nobody = free_addresses(1)[0].to_string();
-    refused(&["admin", "groups", &nobody], 18, &["is unreachable"]);
-    refused(&["admin", "groups", "nonsense"], 2, &["HOST:PORT"]);
+    refused(&["admin", "groups", "--node", &nobody], 18, &["is unreachable"]);
+    refused(&["admin", "groups", "--node", "nonsense"], 2, &["HOST:PORT"]);
     assert!(text(dir.path()).contains('/'));
     alone.stop();
     three.stop();
@@ -286,7 +291,8 @@ fn a_leader_moves_where_it_is_told_to() {
     // A machine under load may let the hand-over, or its successor's election, run out of time.
     while leading(&three.members()) != Some(to) {
         assert!(Instant::now() < deadline, "shard {shard} does not lead: {:?}", three.members());
-        let output = forebay(&["admin", "move-leader", &node, "--group", "0", "--to", &shard]);
+        let output =
+            forebay(&["admin", "move-leader", "--node", &node, "--group", "0", "--to", &shard]);
         println!("{}: {}", code(&output), stderr(&output));
         let asked = Instant::now();
         while asked.elapsed() < Duration::from_secs(2) && leading(&three.members()) != Some(to) {

@@ -116,7 +116,7 @@ async fn routers_serve_while_a_cluster_enables_tls_and_refuse_plaintext_afterwar
     let plain = open(routers[0], ClientConfig::default()).await;
     nodes.shows_certificates = true;
     wait_for("ended", || {
-        code(&nodes.admin(&["end-plain-text", &nodes.natives[0].to_string()])) == 0
+        code(&nodes.admin(&["end-plain-text", "--node", &nodes.natives[0].to_string()])) == 0
     });
     wait_for("applied", || nodes.node(0).said().contains("plain text is disabled"));
     wait_for("closed", || {

@@ -173,12 +173,13 @@ fn indexes_ttl_and_tail_work_across_a_split() {
     };
     let live = tail("tail users --enable");
     put_all(100);
-    let split = ["admin", "split", &shell.address, "--table", "users", "--at", "7"];
+    let split = ["admin", "split", "--node", &shell.address, "--table", "users", "--at", "7"];
     let split = command().args(split).output().unwrap();
     assert_eq!(code(&split), 0, "{}", stderr(&split));
     put_all(200);
     let described = stdout(&shell.run(&["tables", "describe", "users"]));
-    let routes = command().args(["admin", "routes", &shell.address, "--table", "users"]).output();
+    let routes =
+        command().args(["admin", "routes", "--node", &shell.address, "--table", "users"]).output();
     let count = stdout(&routes.unwrap()).lines().count() - 1;
     assert!(count > 1 && described.contains(&format!("partitions  {count}\n")), "{described}");
 
@@ -274,7 +275,7 @@ fn commands_take_a_list_of_nodes_and_default_to_the_environment() {
         succeeds(&["tables"]).contains("users")
     });
     assert!(succeeds(&["admin", "groups"]).contains("(system)"));
-    succeeds(&["admin", "nodes", &list]);
+    succeeds(&["admin", "nodes", "--node", &list]);
     succeeds(&["admin", "routes"]);
     succeeds(&["admin", "table", "users"]);
 
@@ -285,7 +286,7 @@ fn commands_take_a_list_of_nodes_and_default_to_the_environment() {
         &["admin", "keys", "--node", "127.0.0.1:1", "list"],
         &["admin", "--node", "127.0.0.1:1", "groups"],
         &["admin", "can-stop", &first, "--node", "127.0.0.1:1"],
-        &["admin", "heat", "127.0.0.1:1", "users"],
+        &["admin", "heat", "--node", "127.0.0.1:1", "users"],
         &["jobs", "--node", "127.0.0.1:1", "cancel", "users", "backup"],
     ] {
         let output = command().env("FOREBAY_NODE", &list).args(words).output().unwrap();
@@ -303,7 +304,7 @@ fn q_quits_top_and_restores_the_terminal() {
     let Some(dir) = scratch() else { return };
     let node = Node::dev(&dir.path().join("data"), &["--http", "off"]);
     // script(1) provides a terminal. The time limit ends a `top` that ignores the key.
-    let top = format!("{} top {}", env!("CARGO_BIN_EXE_forebay"), node.native());
+    let top = format!("{} top --node {}", env!("CARGO_BIN_EXE_forebay"), node.native());
     let line = format!("timeout --foreground 30 {top}; echo status $?; stty -a");
     if !forebay_launcher::require_program("script") {
         return;

@@ -82,7 +82,7 @@ fn a_node_that_the_others_cannot_replace_is_refused_by_name() {
     assert!(admin(&nodes, &["drain", &names[1]], 18).contains("--node"));
     admin(&nodes, &["drain", &names[1], "--node", &names[0]], 0);
     nodes.wait_until_whole(3);
-    let said = admin(&nodes, &["moves", &names[0]], 0);
+    let said = admin(&nodes, &["moves", "--node", &names[0]], 0);
     assert!(said.contains("draining nodes") && said.contains(&names[1]), "{said}");
     let cancel = ["drain", &names[1], "--node", &names[0], "--cancel"];
     assert!(admin(&nodes, &cancel, 0).contains("is cancelled"));
@@ -106,7 +106,9 @@ async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_else
         members_of(leader).into_iter().find(|(place, _)| *place == 3).map(|(_, keeps)| keeps)
     };
     nodes.wait_until("log replicas", |leader| spare_keeps(leader).is_some());
-    wait_for("shown", || admin(&nodes, &["nodes", &names[0]], 0).contains("in maintenance for"));
+    wait_for("shown", || {
+        admin(&nodes, &["nodes", "--node", &names[0]], 0).contains("in maintenance for")
+    });
     nodes.restart(1);
     nodes.wait_until("the old members", |leader| spare_keeps(leader).is_none());
     nodes.wait_until_whole(3);
@@ -120,7 +122,7 @@ async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_else
     nodes.restart(1);
     nodes.wait_until_whole(3);
     admin(&nodes, &["maintenance", &names[1], "--end"], 0);
-    assert!(!admin(&nodes, &["moves", &names[0]], 0).contains("maintenance"));
+    assert!(!admin(&nodes, &["moves", "--node", &names[0]], 0).contains("maintenance"));
     check(&table, &load.end().await).await;
     nodes.stop();
 }

@@ -117,7 +117,7 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     node.stop();
     well(forebay(&["generate", "key", text(&key), "--rotate"]));
     let lists =
-        || files_with(&archive, "/access-keys/").into_iter().rfind(|it| !text(it).contains('#'));
+        || files_with(&archive, "/access-list/").into_iter().rfind(|it| !text(it).contains('#'));
     let before = lists();
     let node = start(dir.path(), "lost", &encrypted);
     let expected = write(&node, MARKERS[2]);

@@ -142,7 +142,7 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
     patiently_on(nodes.node(0), &["put", "orders", r#"{"id":"shared"}"#]);
     let capacity = |node: &Node, more: &[&str]| {
         let native = node.native().to_string();
-        patiently(&[&["admin", "table", native.as_str(), "orders"][..], more].concat())
+        patiently(&[&["admin", "table", "--node", native.as_str(), "orders"][..], more].concat())
     };
     capacity(nodes.node(0), &["--on-demand"]);
     repeat(|| table.set_ttl(Some("last-change"))).await.unwrap();

@@ -139,7 +139,8 @@ fn lead_everything(nodes: &Nodes, place: usize) {
         let groups = elsewhere(nodes);
         for group in &groups {
             let group = group.to_string();
-            let output = nodes.admin(&["move-leader", &node, "--group", &group, "--to", &shard]);
+            let output =
+                nodes.admin(&["move-leader", "--node", &node, "--group", &group, "--to", &shard]);
             println!("{}: {}", code(&output), stderr(&output));
         }
         std::thread::sleep(Duration::from_millis(if groups.is_empty() { 0 } else { 500 }));

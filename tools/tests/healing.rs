@@ -204,7 +204,7 @@ async fn a_node_of_dev_is_lost_at_a_signal_replaced_and_comes_back() {
     create(&client, "ledger", 4).await;
     let deadline = Instant::now() + PATIENCE;
     let wait_for = |what: &str, is_so: &dyn Fn(&[Placed]) -> bool| loop {
-        let output = forebay(&["admin", "groups", &natives[0].to_string(), "--json"]);
+        let output = forebay(&["admin", "groups", "--node", &natives[0].to_string(), "--json"]);
         let found: Vec<(SocketAddr, serde_json::Value)> =
             serde_json::from_str(&stdout(&output)).unwrap();
         let leaders = found.iter().filter(|(_, member)| member["lease"] == true);

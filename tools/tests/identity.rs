@@ -14,7 +14,7 @@ use crate::support::writers::{create, put_patiently};
 use crate::support::{scratch, text};
 
 fn id_at(nodes: &Nodes, place: usize) -> ClusterId {
-    let output = nodes.admin(&["id", &nodes.natives[place].to_string()]);
+    let output = nodes.admin(&["id", "--node", &nodes.natives[place].to_string()]);
     stdout(&output).parse().unwrap_or_else(|_| panic!("{}", stderr(&output)))
 }
 

@@ -27,7 +27,8 @@ async fn throttled_backfills_are_shown_and_keep_no_other_waiting() {
     );
     let jobs = || {
         let all: Value =
-            serde_json::from_str(&stdout(&forebay(&["jobs", &native, "--json"]))).unwrap();
+            serde_json::from_str(&stdout(&forebay(&["jobs", "--node", &native, "--json"])))
+                .unwrap();
         let jobs = all["jobs"].as_array().unwrap().iter();
         Vec::from_iter(jobs.filter(|it| it["kind"] == "backfill").cloned())
     };

@@ -40,7 +40,7 @@ async fn a_larger_node_gets_new_groups_and_lost_replicas_on_all_its_shards() {
         let (place, leader) =
             groups.values().flatten().find(|(_, member)| leads(member) && is_there(member))?;
         let (group, to) = (leader["group"].to_string(), LARGER[1].to_string());
-        nodes.admin(&["move-leader", &first, "--group", &group, "--to", &to]);
+        nodes.admin(&["move-leader", "--node", &first, "--group", &group, "--to", &to]);
         (*place == 3).then_some(())
     });
     let target = format!("forebay://{first}");

@@ -144,7 +144,8 @@ async fn each_key_is_found_through_tables_that_come_and_go_and_leaders_that_die(
     // Operators are told the same by the nodes, which know sizes too, and by the server.
     for (at, knows_sizes) in [(three.natives[1], true), (server.addr(), false)] {
         wait_for("told of", || {
-            let output = forebay(&["admin", "routes", &at.to_string(), "--table", "early"]);
+            let output =
+                forebay(&["admin", "routes", "--node", &at.to_string(), "--table", "early"]);
             assert_eq!(code(&output), 0, "{}", stderr(&output));
             let text = stdout(&output);
             let led =
@@ -196,10 +197,14 @@ fn a_node_that_stands_alone_is_found_where_it_was_reached() {
     let status = get(server.http_addr().unwrap(), "/status").body;
     let shown = forebay(&["status", "--http", &server.http_addr().unwrap().to_string()]);
     assert!(stdout(&shown).contains("serving"), "{}{}", stdout(&shown), stderr(&shown));
-    let routes = forebay(&["admin", "routes", &node.native().to_string()]);
+    let routes = forebay(&["admin", "routes", "--node", &node.native().to_string()]);
     assert!(stdout(&routes).contains(&format!("{}", node.native())), "{}", stdout(&routes));
-    refused(&["admin", "routes", &server.addr().to_string(), "--table", "none"], 1, &["none"]);
-    refused(&["admin", "groups", &server.addr().to_string()], 1, &["MemDS"]);
+    refused(
+        &["admin", "routes", "--node", &server.addr().to_string(), "--table", "none"],
+        1,
+        &["none"],
+    );
+    refused(&["admin", "groups", "--node", &server.addr().to_string()], 1, &["MemDS"]);
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     assert_eq!((&status["role"], status["shards"].as_array().unwrap().len()), (&"memds".into(), 2));
     server.stop().unwrap();

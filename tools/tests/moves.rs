@@ -38,7 +38,7 @@ async fn clients_and_nodes_find_a_node_that_has_moved() {
         let members = nodes.members();
         let group = members.iter().find(|(_, all)| all.iter().any(|(_, m)| m["table"] == "items"));
         let group = group.expect("the table has one").0.to_string();
-        nodes.admin(&["move-leader", &node, "--group", &group, "--to", &shard]);
+        nodes.admin(&["move-leader", "--node", &node, "--group", &group, "--to", &shard]);
         nodes.leader("items") == 1
     });
     put_patiently(&table, &item(1)).await;

@@ -37,7 +37,7 @@ fn a_cluster_says_who_is_in_it_and_what_it_refuses_and_why() {
         wait_for(words, || nodes.node(0).said().contains(words));
     };
     wait_for_line(&nodes, "(no_cluster)");
-    let said = admin(&nodes, &["groups", &names[0]], 2);
+    let said = admin(&nodes, &["groups", "--node", &names[0]], 2);
     assert!(said.contains("admin init"), "{said}");
     refused(&["tables", "--node", &names[0]], 1, &["in no cluster yet", "admin init"]);
 
@@ -60,8 +60,9 @@ fn a_cluster_says_who_is_in_it_and_what_it_refuses_and_why() {
     assert_eq!(clusters[0], clusters[1]);
     wait_for("served", || (0..3).all(|place| health(&nodes, place) == (200, Vec::new())));
     wait_for("led by the second", || {
-        let moved = nodes.admin(&["move-leader", &names[0], "--group", "0", "--to", &names[1]]);
-        let shown = admin(&nodes, &["nodes", &names[0]], 0);
+        let moved =
+            nodes.admin(&["move-leader", "--node", &names[0], "--group", "0", "--to", &names[1]]);
+        let shown = admin(&nodes, &["nodes", "--node", &names[0]], 0);
         let leads =
             |line: &&str| line.contains(&names[1]) && line.contains("including the system group");
         code(&moved) == 0 && shown.lines().any(|line| leads(&line))
@@ -77,7 +78,7 @@ fn a_cluster_says_who_is_in_it_and_what_it_refuses_and_why() {
     // A shard without groups may report the outage first.
     let words = "REJECTS   writes and strongly consistent reads of 1 group, since 20";
     wait_for(words, || stdout(&forebay(&["status", "--http", &http])).contains(words));
-    let groups = admin(&nodes, &["groups", &names[0]], 0);
+    let groups = admin(&nodes, &["groups", "--node", &names[0]], 0);
     for gone in &names[1..] {
         let is_shown = |line: &str| line.contains(gone) && line.contains("unreachable");
         assert!(groups.lines().any(is_shown), "no {gone} in {groups}");

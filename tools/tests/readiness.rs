@@ -33,7 +33,7 @@ fn can_stop_waits_for_a_node_that_stalls_before_the_first_request() {
     piped(&mut command);
     let mut waiting = command.spawn().unwrap();
     let both = format!("{},{}", nodes.natives[0], nodes.natives[1]);
-    let listed = nodes.admin(&["nodes", &both]);
+    let listed = nodes.admin(&["nodes", "--node", &both]);
     let first = BufReader::new(waiting.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
     nodes.node(0).signal("CONT");
     let output = waiting.wait_with_output().unwrap();

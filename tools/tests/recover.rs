@@ -42,7 +42,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     let routed = front.connect().await;
     check(&routed.table("ledger").await.unwrap(), &written).await;
     nodes.admin(&["keys", "create", "app", "--read", "*", "--node", &native]);
-    nodes.admin(&["table", &native, "ledger", "--on-demand"]);
+    nodes.admin(&["table", "--node", &native, "ledger", "--on-demand"]);
     let settings = |nodes: &Nodes| {
         [&["keys", "list", "--node", &native][..], &["table", &native, "ledger"]]
             .map(|words| stdout(&nodes.admin(words)))
@@ -51,7 +51,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     assert!(before[0].contains("app") && before[1].contains("demand"), "{before:?}");
     create(&client, HOME_TABLE, 1).await;
     nodes.wait_until_whole(3);
-    assert_eq!(code(&nodes.admin(&["replace-transactions", &native, "--yes"])), 0);
+    assert_eq!(code(&nodes.admin(&["replace-transactions", "--node", &native, "--yes"])), 0);
     let keeps_tokens = || {
         let output = forebay(&["tables", "--node", &native, "describe", HOME_TABLE]);
         stderr(&output).contains("waits for request tokens")
@@ -238,7 +238,10 @@ async fn a_group_whose_other_members_lost_their_data_stops_and_says_what_to_do()
     (0..3).for_each(|place| nodes.restart(place));
     let native = nodes.natives[2].to_string();
     wait_for("said by `admin groups`", || {
-        stdout(&nodes.admin(&["groups", &native])).matches("forebay admin recover").count() == 2
+        stdout(&nodes.admin(&["groups", "--node", &native]))
+            .matches("forebay admin recover")
+            .count()
+            == 2
     });
     let client = nodes.connect_to(2..3).await;
     let error = client.table("ledger").await.expect_err("nobody leads").to_string();

@@ -97,8 +97,10 @@ fn purge_a_tombstone(node: &Node) {
 
 fn drain_a_lagging_replica(dir: &Path, eu: &Node, us: &Node) {
     let limit = |units| {
-        let line =
-            format!("admin table {} things --read-units 1000 --write-units {units}", eu.native());
+        let line = format!(
+            "admin table --node {} things --read-units 1000 --write-units {units}",
+            eu.native()
+        );
         assert_eq!(code(&forebay(&Vec::from_iter(line.split(' ')))), 0);
     };
     limit(1);

@@ -96,7 +96,7 @@ async fn a_table_becomes_global_through_the_api_with_its_index_stream_and_ttl() 
     let mut stream = table.follow(forebay_net::client::StreamStart::Oldest).await.unwrap();
     while stream.next().await.unwrap().unwrap().key != Item::new().with("id", "mary") {}
     assert!(well(&on(0, "replicas verify users")).contains("region-2\tready\tequal at"));
-    assert!(well(&format!("top {} --once", nodes[0])).contains("to region"));
+    assert!(well(&format!("top --node {} --once", nodes[0])).contains("to region"));
     let lag = "forebay_indexer_region_lag_milliseconds{table=\"users\",region=\"region-2\"}";
     assert!(http::get(dev.address(0, "http"), "/metrics").body.contains(lag));
 

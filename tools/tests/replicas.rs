@@ -100,7 +100,7 @@ async fn a_state_that_differs_is_named_and_replaced_while_the_nodes_serve() {
     let before = sum(&nodes, "digests_compared_total");
     wait_for("compared", || sum(&nodes, "digests_compared_total") >= before + 4);
     assert_eq!(sum(&nodes, "digests_different_total"), 0);
-    let shown = stdout(&nodes.admin(&["groups", &nodes.node(0).native().to_string()]));
+    let shown = stdout(&nodes.admin(&["groups", "--node", &nodes.node(0).native().to_string()]));
     assert!(shown.contains("3 same, "), "{shown}");
 
     let victim = (nodes.leader("ledger") + 1) % 3;

@@ -45,7 +45,7 @@ fn use_second_node(nodes: &Nodes, table: &str) {
             let mut peers = leader["members"].as_array()?.iter().filter_map(|it| it[0].as_u64());
             let to = peers.find(|peer| peer / 256 != *place as u64)?.to_string();
             let (node, group) = (nodes.natives[0].to_string(), leader["group"].to_string());
-            nodes.admin(&["move-leader", &node, "--group", &group, "--to", &to]);
+            nodes.admin(&["move-leader", "--node", &node, "--group", &group, "--to", &to]);
         }
         (place != other).then_some(())
     });

@@ -250,7 +250,7 @@ async fn with_certificates_everybody_speaks_tls() {
     let error = Client::connect(routers, ClientConfig::default()).await.unwrap_err();
     assert!(error.to_string().contains("certificate"), "{error}");
     // Secret keys go to node certificates only.
-    let fetch = AdminCommand::Keys(KeyCommand::Fetch { revision: None, after: None });
+    let fetch = AdminCommand::Keys(KeyCommand::Fetch { revision: None, after: Some(0) });
     for (name, is_denied) in [("front", false), ("operator", true), ("client", true)] {
         let tls = ClientTls::read(&TlsFiles::in_directory(&nodes.certificates(), name)).unwrap();
         for at in [nodes.natives[0], front.node(MEMDS[1]).native()] {

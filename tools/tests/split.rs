@@ -22,7 +22,7 @@ use crate::support::{scratch, steady};
 #[track_caller]
 pub(crate) fn try_split(nodes: &Nodes, table: &str, at: &[&str]) -> Option<String> {
     let node = nodes.natives[1].to_string();
-    let mut words = vec!["split", &node, "--table", table];
+    let mut words = vec!["split", "--node", &node, "--table", table];
     words.extend(if at.is_empty() { &[][..] } else { &["--at"] });
     words.extend(at);
     let output = nodes.admin(&words);
@@ -56,8 +56,14 @@ fn refused(nodes: &Nodes, words: &[&str], needle: &str) {
 
 /// What `admin routes` says of each partition of a table.
 fn routes(nodes: &Nodes, table: &str) -> Vec<serde_json::Value> {
-    let output =
-        nodes.admin(&["routes", &nodes.natives[0].to_string(), "--table", table, "--json"]);
+    let output = nodes.admin(&[
+        "routes",
+        "--node",
+        &nodes.natives[0].to_string(),
+        "--table",
+        table,
+        "--json",
+    ]);
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     serde_json::from_str(&stdout(&output)).unwrap()
 }
@@ -104,7 +110,13 @@ async fn split_under_load(with_released_client: bool) {
     let names = || steady.iter().map(|(name, _)| *name).chain(old.iter().map(|(name, _)| *name));
     wait_for("there", || {
         names().all(|name| {
-            code(&nodes.admin(&["routes", &nodes.natives[0].to_string(), "--table", name])) == 0
+            code(&nodes.admin(&[
+                "routes",
+                "--node",
+                &nodes.natives[0].to_string(),
+                "--table",
+                name,
+            ])) == 0
         })
     });
     let mut inside = 0;
@@ -294,7 +306,7 @@ async fn what_cannot_be_divided_is_refused_by_name_and_a_deletion_takes_all_halv
         "the key of table users is id",
     );
     let cut = split_somewhere(&nodes, "users", (0..20).map(|n| format!("user-{n}")));
-    let output = nodes.admin(&["split", &node, "--table", "users", "--at", &cut]);
+    let output = nodes.admin(&["split", "--node", &node, "--table", "users", "--at", &cut]);
     assert!(stdout(&output).contains("already starts at that key"), "{cut}: {}", stderr(&output));
     split(&nodes, "users", &[]);
     delete(&client, "users").await;

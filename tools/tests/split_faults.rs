@@ -18,7 +18,7 @@ use crate::support::{scratch, text};
 
 /// Divides the largest partition of the table; waits until both halves are led.
 fn split(native: SocketAddr) -> Output {
-    forebay(&["admin", "split", &native.to_string(), "--table", "ledger"])
+    forebay(&["admin", "split", "--node", &native.to_string(), "--table", "ledger"])
 }
 
 fn split_well(native: SocketAddr) {

@@ -121,7 +121,7 @@ async fn dev_with_one_node_becomes_dev_with_three() {
     check(&connect(&node).await.table("ledger").await.expect("it came along")).await;
     let first = node.value("native").split(',').next().unwrap().to_owned();
     wait_for("three copies of everything", || {
-        let output = forebay(&["admin", "groups", &first, "--json"]);
+        let output = forebay(&["admin", "groups", "--node", &first, "--json"]);
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         let all: Vec<(String, serde_json::Value)> = serde_json::from_str(&stdout(&output)).unwrap();
         let led = || all.iter().filter(|(_, member)| member["lease"] == true);

@@ -135,8 +135,8 @@ async fn a_node_for_development_makes_its_own_certificates_and_keeps_them() {
     assert!(error.to_string().contains("forebay+tls://"), "{error}");
     refused(&["tables", "--node", &node.native().to_string()], 1, &["add --certificates DIR"]);
     let words = ["requires TLS", "forebay admin --certificates", "operator.pem"];
-    for command in ["groups", "init"] {
-        refused(&["admin", command, &node.native().to_string()], 1, &words);
+    for command in [&["admin", "groups", "--node"][..], &["admin", "init"]] {
+        refused(&[command, &[&node.native().to_string()]].concat(), 1, &words);
     }
     // Whoever shows another authority's certificate, too, and both are counted.
     let foreign = dir.path().join("foreign");
@@ -314,7 +314,7 @@ async fn a_clients_certificate_gives_no_commands_and_makes_no_peer() {
         std::fs::copy(all.join(file), own.join(file)).unwrap();
     }
     let at = nodes.natives[0].to_string();
-    let groups = ["admin", "--certificates", text(&own), "groups", &at];
+    let groups = ["admin", "--certificates", text(&own), "groups", "--node", &at];
     refused(&groups, 2, &["operator.pem"]);
     for file in ["pem", "key"] {
         std::fs::copy(own.join(format!("client.{file}")), own.join(format!("operator.{file}")))
@@ -323,7 +323,7 @@ async fn a_clients_certificate_gives_no_commands_and_makes_no_peer() {
     refused(&groups, 1, &["operator's certificate", "forebay certs"]);
     let denied = "forebay_shard_replies_total{shard=\"0\",code=\"AccessDenied\"}";
     assert_eq!(nodes.node(0).metric(denied), 1);
-    assert_eq!(nodes.admin(&["groups", &at]).status.code(), Some(0));
+    assert_eq!(nodes.admin(&["groups", "--node", &at]).status.code(), Some(0));
     // At the peers' port it is refused before it has said anything.
     let tls = ClientTls::in_directory(&own).unwrap();
     let stream = TcpStream::connect(nodes.peer(0)).unwrap();

@@ -102,7 +102,8 @@ async fn the_client_commits_cancels_replays_and_reads_with_and_without_a_router(
 /// Follows the advice to skip the wait for tokens.
 async fn replace_homes(nodes: &Nodes) {
     let client = nodes.connect_patiently().await;
-    let output = nodes.admin(&["replace-transactions", &nodes.natives[0].to_string(), "--yes"]);
+    let output =
+        nodes.admin(&["replace-transactions", "--node", &nodes.natives[0].to_string(), "--yes"]);
     assert!(output.status.success(), "{output:?}");
     let replaced = async {
         loop {
@@ -187,7 +188,7 @@ fn transfers_keep_their_sum_through_kills_pauses_splits_moves_and_restores() {
     let (first_second, _) = wait_until_archived("transfers", &options);
 
     for router in ROUTERS {
-        admin(&nodes, &["split", &names[1], "--table", "transfers"]);
+        admin(&nodes, &["split", "--node", &names[1], "--table", "transfers"]);
         let leader = nodes.leader("transfers");
         nodes.kill(leader);
         front.kill(router);

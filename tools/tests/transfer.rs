@@ -347,7 +347,7 @@ fn a_tables_capacity_goes_with_it() {
     let Some(place) = Place::new() else { return };
     let at = place.node.native().to_string();
     let shown = |table: &str, more: &[&str]| {
-        let output = forebay(&[&["admin", "table", &at, table], more].concat());
+        let output = forebay(&[&["admin", "table", "--node", &at, table], more].concat());
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         stdout(&output).split_once(": ").expect("table …: capacity").1.to_owned()
     };
@@ -384,11 +384,11 @@ async fn a_table_that_is_made_again_is_divided_for_the_capacity_that_it_had() {
     let limit = ["--read-units", "10000", "--write-units", "100", "--json"];
     let table = create(&nodes.connect_patiently().await, "large", 4).await;
     put_patiently(&table, &Item::new().with("id", "a")).await;
-    let (had, _) = does(&[&["admin", "table", &at[0], "large"], &limit[..]].concat());
+    let (had, _) = does(&[&["admin", "table", "--node", &at[0], "large"], &limit[..]].concat());
     does(&["export", "large", text(&copy), "--scan", "--node", &all]);
     let (_, said) = does(&["import", "again", text(&copy), "--node", &all]);
     assert!(said.contains("needs 4 partitions, and has 2: splitting"), "{said}");
     assert!(said.contains("restored the capacity of table again: 10000 read units"), "{said}");
-    assert_eq!(does(&["admin", "table", &at[1], "again", "--json"]).0, had);
+    assert_eq!(does(&["admin", "table", "--node", &at[1], "again", "--json"]).0, had);
     nodes.stop();
 }

@@ -119,7 +119,15 @@ async fn read_from(nodes: &Nodes, place: usize, table: &Table, key: &Item) -> Op
         }
         let mut shards = member["members"].as_array()?.iter().filter_map(|it| it[0].as_u64());
         let shard = shards.find(|it| it / 256 == place as u64)?.to_string();
-        nodes.admin(&["move-leader", &node, "--group", &group.to_string(), "--to", &shard]);
+        nodes.admin(&[
+            "move-leader",
+            "--node",
+            &node,
+            "--group",
+            &group.to_string(),
+            "--to",
+            &shard,
+        ]);
         std::thread::sleep(Duration::from_millis(200));
         None
     });
@@ -215,7 +223,7 @@ fn finish(nodes: &mut Nodes, old: &Program, released: ClusterVersion) {
     assert_eq!(nodes.format(away), released, "only the operator raises it");
     nodes.end(away);
     nodes.operator = None;
-    admin(nodes, &["finish-upgrade", &nodes.natives[0].to_string()]);
+    admin(nodes, &["finish-upgrade", "--node", &nodes.natives[0].to_string()]);
     if released == ClusterVersion::NEWEST {
         start(nodes, away, old);
         return replace(nodes, away, &None);
@@ -276,14 +284,15 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
     for (place, operator) in [(3, None), (0, Some(old))] {
         nodes.operator = operator;
         let node = names[place].as_str();
-        admin(&nodes, &["split", node, "--table", "ledger"]);
+        admin(&nodes, &["split", "--node", node, "--table", "ledger"]);
         admin(&nodes, &["drain", node]);
         nodes.wait_until_whole(3);
         admin(&nodes, &["drain", node, "--cancel"]);
     }
     let written = load.end().await;
     check(&table, &written).await;
-    let limit = ["table", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
+    let limit =
+        ["table", "--node", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
     let set = admin(&nodes, &limit);
     assert!(set.contains("with 4 partition") && set.contains("500 write units"), "{set}");
     let show = [&limit[..3], &["--json"]].concat();

@@ -125,7 +125,9 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             window.measure(rebuild).await?;
         }
         Phase::Split => {
-            let split = async { cluster.admin(["split", &natives[0], "--table", TABLE]).map(drop) };
+            let split = async {
+                cluster.admin(["split", "--node", &natives[0], "--table", TABLE]).map(drop)
+            };
             window.measure(split).await?;
         }
         Phase::Deletion => {

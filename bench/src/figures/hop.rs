@@ -14,7 +14,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use forebay_core::routing::Refusal;
+use forebay_core::routing::NodeRefusal;
 use forebay_launcher::procfs;
 use forebay_launcher::relay;
 use forebay_net::ring::pin_to_core;
@@ -89,7 +89,7 @@ impl AccessPath {
     }
 
     /// Goes where the leader is said to be, or to the next node.
-    fn follow(&self, key: &[u8], from: usize, refusal: Refusal<SocketAddr>) {
+    fn follow(&self, key: &[u8], from: usize, refusal: NodeRefusal<SocketAddr>) {
         let addresses = self.target.addresses();
         let named = refusal.leader.and_then(|mut leader| {
             if leader.ip().is_unspecified() {

@@ -119,7 +119,7 @@ async fn lose(
     let lost_at = Instant::now();
     front.kill_memds();
     tokio::time::sleep(away / 2).await;
-    cluster.admin(["split", &cluster.natives()[0].to_string(), "--table", &name])?;
+    cluster.admin(["split", "--node", &cluster.natives()[0].to_string(), "--table", &name])?;
     let unknown = routed.table(&hidden).await.map_err(refused("describing a table"))?;
     let named = match unknown.get(&item).timeout(UNKNOWN_MAX).send().await {
         Ok(_) => "**none: it was served**".to_owned(),

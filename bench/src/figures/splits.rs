@@ -192,7 +192,7 @@ impl Splitter<'_> {
         let ordered_at = Instant::now();
         let (node, key) =
             (self.cluster.natives()[leader].to_string(), key_of(self.records[middle]));
-        self.cluster.admin(["split", &node, "--table", TABLE, "--at", &key])?;
+        self.cluster.admin(["split", "--node", &node, "--table", TABLE, "--at", &key])?;
         let took = ordered_at.elapsed();
         tokio::time::sleep(AFTER).await;
         let ended_at = Instant::now();

@@ -94,7 +94,7 @@ fn complete_groups(site: &Site, lost: &BTreeSet<usize>) -> Result<usize, String>
 }
 
 fn shared_zone_warnings(site: &Site) -> Result<String, String> {
-    let json = site.forebay("admin moves NODE --json").map_err(|it| it.to_string())?;
+    let json = site.forebay("admin moves --node NODE --json").map_err(|it| it.to_string())?;
     let moves: MovesStatus = serde_json::from_str(&json).map_err(|it| it.to_string())?;
     match moves.lost_zones == [3] && moves.groups_sharing_zone > 0 {
         true => Ok(moves.warnings().join(" ")),

@@ -343,7 +343,7 @@ impl Day<'_> {
             }
             Kind::FinishUpgrade => {
                 self.inject(&Fault { kind: Kind::Upgrade, ..fault.clone() })?;
-                let finish = || self.site.forebay("admin finish-upgrade NODE");
+                let finish = || self.site.forebay("admin finish-upgrade --node NODE");
                 until("finishing the upgrade", || finish().map_err(|it| it.to_string()))?;
             }
             Kind::Restart | Kind::Upgrade | Kind::Rollback => {

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use forebay_core::message::ErrorCode;
-use forebay_core::routing::{self, Attempt, Policy, Refusal, Step};
+use forebay_core::routing::{self, Attempt, NodeRefusal, Policy, Step};
 use forebay_core::time::Nanos;
 use serde::{Deserialize, Serialize};
 
@@ -297,7 +297,7 @@ pub(crate) fn verify<T: Target>(
                 let (record, seq) = batch[at];
                 let declined = match outcome {
                     Outcome::Declined(refusal) => Some(refusal),
-                    Outcome::Throttled { retry_after_nanos, .. } => Some(Refusal {
+                    Outcome::Throttled { retry_after_nanos, .. } => Some(NodeRefusal {
                         code: ErrorCode::Overloaded,
                         retry_after_nanos: Some(retry_after_nanos),
                         leader: None,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
 use forebay_core::message::ErrorCode;
-use forebay_core::routing::Refusal;
+use forebay_core::routing::NodeRefusal;
 use forebay_core::time::Nanos;
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 
@@ -80,7 +80,7 @@ impl Codec for TrioCodec {
             (correlation, node) => {
                 let (code, retry_after_nanos) = (ErrorCode::NotLeader, None);
                 let leader = node.checked_sub(2).map(address);
-                let refusal = Refusal { code, retry_after_nanos, leader };
+                let refusal = NodeRefusal { code, retry_after_nanos, leader };
                 reply(correlation, Outcome::Declined(refusal));
             }
         }

@@ -35,7 +35,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::net::SocketAddr;
 
 use forebay_core::random;
-use forebay_core::routing::Refusal;
+use forebay_core::routing::NodeRefusal;
 use forebay_core::time::Nanos;
 
 use super::record::{Cause, LATE_NANOS, Recorder};
@@ -101,7 +101,7 @@ pub(super) struct Moved {
     pub(super) correlation: u64,
     due: Nanos,
     /// The answer that it got, not yet acted upon.
-    pub(super) told: Option<Refusal<SocketAddr>>,
+    pub(super) told: Option<NodeRefusal<SocketAddr>>,
     /// Its own.
     pub(super) planned: Planned,
     pub(super) lane: u32,
@@ -166,7 +166,7 @@ pub(super) struct Slots {
     lanes: Vec<LaneState>,
     ready: VecDeque<u32>,
     continuations: Vec<u64>,
-    moved: Vec<(u64, Nanos, Option<Refusal<SocketAddr>>)>,
+    moved: Vec<(u64, Nanos, Option<NodeRefusal<SocketAddr>>)>,
     /// The first to come back first.
     throttled: BinaryHeap<Reverse<(Nanos, u64)>>,
     patience: ThrottlePolicy,

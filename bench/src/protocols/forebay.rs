@@ -32,7 +32,7 @@ use forebay_core::message::{
     ArchivedErrorReply, ArchivedGetReply, ArchivedNotLeaderReply, Envelope, ErrorCode, GetRequest,
     Kind, PutRequest, QueryRequest, ReturnValues, ScanRequest,
 };
-use forebay_core::routing::Refusal;
+use forebay_core::routing::NodeRefusal;
 use forebay_core::time::Nanos;
 use forebay_net::client::guard;
 use forebay_net::frame::{self, Frame, Inbox};
@@ -386,9 +386,13 @@ fn outcome_of<'a>(
 }
 
 /// Why a node has no answer. It wishes to be asked again after so long; 0: as the caller likes.
-fn refusal(code: ErrorCode, wish_micros: u64, leader: Option<SocketAddr>) -> Refusal<SocketAddr> {
+fn refusal(
+    code: ErrorCode,
+    wish_micros: u64,
+    leader: Option<SocketAddr>,
+) -> NodeRefusal<SocketAddr> {
     let nanos = wish_micros.saturating_mul(Nanos::PER_MICRO);
-    Refusal { code, retry_after_nanos: Some(nanos).filter(|nanos| *nanos > 0), leader }
+    NodeRefusal { code, retry_after_nanos: Some(nanos).filter(|nanos| *nanos > 0), leader }
 }
 
 fn code_name(reply: &ArchivedErrorReply<'_>) -> &'static str {
@@ -549,7 +553,7 @@ mod tests {
             frame::append(&mut stream, correlation, &error);
         }
         let declined = |code, retry_after_nanos, leader| {
-            Owned::Declined(Refusal { code, retry_after_nanos, leader })
+            Owned::Declined(NodeRefusal { code, retry_after_nanos, leader })
         };
         let not_leader = [
             (1, declined(ErrorCode::NotLeader, None, Some(at))),

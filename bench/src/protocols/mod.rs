@@ -31,7 +31,7 @@ pub(crate) mod tls;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use forebay_core::routing::Refusal;
+use forebay_core::routing::NodeRefusal;
 use forebay_net::machine::SendBuf;
 
 pub(crate) use crate::error::ProtocolError;
@@ -181,7 +181,7 @@ pub(crate) enum Outcome<'a> {
     },
     /// One of several replicas has no answer, and says why: perhaps another one leads (an unspecified
     /// address: where the one asked is). What follows is decided in [`forebay_core::routing`].
-    Declined(Refusal<SocketAddr>),
+    Declined(NodeRefusal<SocketAddr>),
 }
 
 /// One connection's protocol.
@@ -306,7 +306,7 @@ pub(crate) mod tests {
         Missing,
         Refused(String),
         Unknown(String),
-        Declined(Refusal<SocketAddr>),
+        Declined(NodeRefusal<SocketAddr>),
         Throttled(&'static str, u64),
     }
 

@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 
-use forebay_core::routing::{Attempt, Candidates, Event, Refusal, Step};
+use forebay_core::routing::{Attempt, Candidates, Event, NodeRefusal, Step};
 use forebay_core::time::Nanos;
 
 use super::Target;
@@ -37,7 +37,7 @@ impl<'a, T: Target, F: Fn(usize) -> bool> Replicas<'a, T, F> {
         &mut self,
         attempt: &mut Attempt<usize>,
         from: usize,
-        refusal: Refusal<SocketAddr>,
+        refusal: NodeRefusal<SocketAddr>,
         now: Nanos,
         random: u64,
     ) -> Step<usize> {
@@ -48,8 +48,8 @@ impl<'a, T: Target, F: Fn(usize) -> bool> Replicas<'a, T, F> {
             }
             addresses.iter().position(|known| *known == leader)
         };
-        let Refusal { code, retry_after_nanos, leader } = refusal;
-        let refusal = Refusal { code, retry_after_nanos, leader: leader.and_then(place) };
+        let NodeRefusal { code, retry_after_nanos, leader } = refusal;
+        let refusal = NodeRefusal { code, retry_after_nanos, leader: leader.and_then(place) };
         attempt.failed(from, Event::Refused(refusal), now, random, self)
     }
 }
@@ -142,8 +142,8 @@ mod tests {
         Attempt::new(request, Policy::default(), Nanos(Nanos::PER_SECOND), 0)
     }
 
-    fn not_leader(leader: Option<SocketAddr>) -> Refusal<SocketAddr> {
-        Refusal { code: ErrorCode::NotLeader, retry_after_nanos: None, leader }
+    fn not_leader(leader: Option<SocketAddr>) -> NodeRefusal<SocketAddr> {
+        NodeRefusal { code: ErrorCode::NotLeader, retry_after_nanos: None, leader }
     }
 
     /// Where it is sent after `from` has named `leader`, and who leads from then on.

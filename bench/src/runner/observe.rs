@@ -51,7 +51,7 @@ pub(crate) fn members(cluster: &Cluster, group: u64) -> Result<Vec<(usize, Seen)
     let natives = cluster.natives();
     let mut failed = None;
     for native in &natives {
-        match cluster.admin(["groups", &native.to_string(), "--json"]) {
+        match cluster.admin(["groups", "--node", &native.to_string(), "--json"]) {
             Ok(text) => return Ok(parse(&text, &natives, group)),
             // It may be the one that is away.
             Err(error) => failed = Some(error),
@@ -140,7 +140,7 @@ pub(crate) fn hand_over(cluster: &Cluster, group: u64, node: usize) -> Result<()
     let asked = cluster.natives()[0].to_string();
     let to = (node * SHARDS_PER_NODE).to_string();
     let group = group.to_string();
-    cluster.admin(["move-leader", &asked, "--group", &group, "--to", &to]).map(drop)
+    cluster.admin(["move-leader", "--node", &asked, "--group", &group, "--to", &to]).map(drop)
 }
 
 /// Repeats the leader transfer until the member on `node` leads.

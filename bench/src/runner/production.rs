@@ -40,7 +40,8 @@ pub(crate) fn quiet(cluster: &Cluster) -> Result<Metrics, BenchError> {
 
 /// Describes one of the cluster's background jobs, if any runs.
 pub(crate) fn running_job(cluster: &Cluster) -> Result<Option<String>, BenchError> {
-    let listed = cluster.with_certificates(&format!("jobs {} --json", cluster.natives()[0]))?;
+    let listed =
+        cluster.with_certificates(&format!("jobs --node {} --json", cluster.natives()[0]))?;
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
     Ok(listed["jobs"].get(0).map(|job| format!("a job still runs: {job}")))
 }

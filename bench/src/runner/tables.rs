@@ -78,7 +78,7 @@ pub(crate) async fn create_first(
 /// The partitions of a table, in the order of their keys, according to their leaders.
 pub(crate) fn routes(cluster: &Cluster, table: &str) -> Result<Vec<RouteDescription>, BenchError> {
     let node = cluster.natives()[0].to_string();
-    let text = cluster.admin(["routes", &node, "--table", table, "--json"])?;
+    let text = cluster.admin(["routes", "--node", &node, "--table", table, "--json"])?;
     serde_json::from_str(&text)
         .map_err(|error| BenchError::Refused { what: "its partitions", words: error.to_string() })
 }

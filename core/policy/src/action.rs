@@ -9,7 +9,6 @@ macro_rules! actions {
     ($($dynamodb:ident)* ; $($sts:ident)*) => {
         /// An action that a policy can name. Forebay serves no operation for some of them.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs, reason = "the names are AWS's")]
         pub enum Action {
             $($dynamodb,)*
             $($sts,)*

@@ -68,9 +68,9 @@ pub enum BoardCall {
     Take(u64),
     /// A worker still runs the task with this folder and number.
     Hold(u64, (String, u32)),
-    /// It has stored the task's result, or has failed.
+    /// It has stored the task's result. The last field is always None.
     End(u64, (String, u32), Option<(TaskFault, String)>),
-    /// The worker's task has failed. A worker sends this only to a board that [takes it](BoardReply::takes_causes).
+    /// The worker's task has failed.
     Fail(u64, (String, u32), (TaskFault, String), ObjectFault),
     /// Lists the folders that are on offer.
     List,
@@ -86,10 +86,10 @@ pub struct BoardReply {
     pub running: usize,
     /// The worst failure since the last offer.
     pub failure: Option<(TaskFault, String)>,
-    /// That failure's cause. None if the worker or the board is of release 0.4.0, which names it only in the message.
+    /// That failure's cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<ObjectFault>,
-    /// Whether the board knows [`BoardCall::Fail`]. It is set in the reply to [`BoardCall::Take`].
+    /// Always true in the reply to [`BoardCall::Take`]. Without it, a worker of release 0.5.0 names no cause.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub takes_causes: bool,
     /// The task that the worker has taken, or may go on with.

@@ -144,7 +144,7 @@ pub struct ArchiverReport {
     /// The node runs with `--accept-copy`.
     #[serde(default)]
     pub accepts_copy: bool,
-    /// The node serves requests for verifications, as earlier releases do not.
+    /// The node's workers run, so it takes verifications and tasks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub verifies: bool,
     /// Its keys and drives.
@@ -230,14 +230,14 @@ pub enum ArchiveCommand {
         /// The tables that the sender knows of, in order.
         known: Vec<u64>,
     },
-    /// Reads a page of the tables' definitions. Only a leader that reports a generation knows it.
+    /// Reads a page of the tables' definitions.
     Definitions {
         /// The generation whose definitions the sender has.
         known: Generation,
         /// The last table of the page before; 0 at first.
         after: u64,
     },
-    /// Only if the cluster [shares tasks](ArchiveState::shares_tasks), like the next. The response has only the reply.
+    /// The response has only the board's reply.
     Board(BoardCall),
     /// Changes [`ArchiveState::archived`], unless the cluster has left this folder, and reads it.
     Remember {
@@ -246,7 +246,7 @@ pub enum ArchiveCommand {
         /// None removes an entry.
         changes: BTreeMap<u64, Option<u64>>,
     },
-    /// Only for a leader that [keeps holds](ArchiveState::keeps_holds).
+    /// Reads or changes the holds, which outlast the leader's term.
     Holds(HoldCommand),
 }
 
@@ -259,10 +259,10 @@ pub struct ArchiveState {
     pub deleting: Vec<u64>,
     /// The reports of the last seconds, one for each node.
     pub reports: Vec<ArchiverReport>,
-    /// None before cluster version 13.
+    /// None without an archive, and in response to [`ArchiveCommand::Report`].
     #[serde(default)]
     pub claims: Option<Claims>,
-    /// Changes with every table's definition. Older releases do not send it.
+    /// Changes with every table's definition.
     #[serde(default)]
     pub generation: Option<Generation>,
     /// In response to [`ArchiveCommand::Definitions`].
@@ -271,7 +271,7 @@ pub struct ArchiveState {
     /// It does not depend on an archive.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encryption: EncryptionState,
-    /// Cluster version 15 is active: the archive may have snapshots in ranges and pins, and all nodes take tasks.
+    /// Always true in a description. Without it, the nodes of release 0.5.0 take no tasks during an upgrade.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shares_tasks: bool,
     /// In response to [`ArchiveCommand::Board`].
@@ -280,13 +280,13 @@ pub struct ArchiveState {
     /// In response to [`ArchiveCommand::Remember`]: the tables' restorable times. The archive's crate defines the entries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archived: BTreeMap<u64, u64>,
-    /// The leader knows [`ArchiveCommand::Holds`]. The holds outlast its term.
+    /// Likewise; without it, they place no holds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_holds: bool,
     /// In response to [`ArchiveCommand::Holds`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub holds: Vec<Hold>,
-    /// Cluster version 16 is active: every node enters its new backups in the archive's catalog.
+    /// Likewise; without it, they distrust the catalog of backups.
     #[serde(default, skip_serializing_if = "is_default")]
     pub catalogs_backups: bool,
 }

@@ -147,7 +147,7 @@ pub struct Queue {
     config: Config,
     state: State,
     head: Place,
-    /// Cluster version 14 is active.
+    /// Each consumer has its own cursor; see [`Queue::upgrade`].
     is_upgraded: bool,
     deliveries: Vec<Delivery>,
     /// Of the head; see [`Record::shared_position`].

@@ -62,7 +62,7 @@ pub struct ConsumerStatus {
 
 impl QueueStatus {
     fn slowest(&self) -> ConsumerStatus {
-        // A new leader of an earlier release reports no backlog before the first read.
+        // A backlog that is not measured yet must not look empty.
         let bytes = self.backlog_bytes.max((!self.is_settled).into());
         let lag = Lag { micros: self.lag_micros, bytes };
         ConsumerStatus { consumer: Consumer::All, delivered: self.delivered, lag }

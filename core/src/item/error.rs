@@ -99,11 +99,3 @@ pub enum ItemError {
         limit: usize,
     },
 }
-
-impl ItemError {
-    /// True if the value is well formed and only breaks a limit of size, depth or name length.
-    #[must_use]
-    pub fn is_limit(&self) -> bool {
-        matches!(self, Self::TooDeep | Self::TooLarge { .. } | Self::NameTooLong { .. })
-    }
-}

@@ -250,7 +250,7 @@ pub struct ErrorDetail<S = Box<str>> {
     pub limit: Option<ExceededLimit>,
     /// The lagging global index that a throttle blames.
     pub index: Option<S>,
-    /// The state of the shard that has refused a write because of overload. Released shards send none.
+    /// The state of the shard that has refused a write because of overload.
     pub overload: Option<Overload>,
 }
 

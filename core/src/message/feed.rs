@@ -68,8 +68,7 @@ pub enum FeedCommand {
         /// The undelivered records are not wanted.
         discard: bool,
     },
-    /// Like [`FeedCommand::Tick`], and raises the partition's clock. The record is an ordinary tick, but a release that
-    /// does not know cluster version 13 rejects the request.
+    /// Like [`FeedCommand::Tick`], and raises the partition's clock. The record is an ordinary tick.
     Raise {
         /// The record's timestamp is at least this.
         time_micros: u64,

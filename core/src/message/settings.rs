@@ -89,7 +89,7 @@ impl SettingsReply<'_> {
     /// One more attribute of the item: the time by which the cluster expires data, in microseconds since 1970.
     pub const NOW: &'static str = "now_micros";
 
-    /// Reads it. Commit 9d1ece1 does not send it.
+    /// Reads that attribute.
     #[must_use]
     pub fn now_micros(table: ItemRef<'_>) -> Option<u64> {
         let ValueRef::N(number) = table.get(Self::NOW)? else { return None };

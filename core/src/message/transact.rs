@@ -1,7 +1,6 @@
 //! The steps of [transactions](crate::transaction), from coordinators to the leaders of partitions.
 //!
 //! A step is routed like a write: after a lost reply, only its coordinator may send it again.
-#![expect(missing_docs, reason = "rkyv derives undocumented fields for tuple variants")]
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -183,7 +182,7 @@ pub enum Step {
         /// How long receipts are kept.
         receipt_micros: u64,
     },
-    /// To the token's partition of the home table, before each attempt. Before cluster version 13 it logs nothing.
+    /// To the token's partition of the home table, before each attempt.
     Claim {
         /// For the attempt.
         claim: Claim,
@@ -197,7 +196,7 @@ pub enum Step {
         /// See [`Identity::token`].
         token: u64,
     },
-    /// A [`Step::Claim`] that binds only one principal. Before cluster version 17 it logs nothing.
+    /// A [`Step::Claim`] that binds only one principal.
     ClaimAs {
         /// For the attempt.
         claim: Claim,

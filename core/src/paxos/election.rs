@@ -49,7 +49,7 @@ use super::ballot::MemberNumber;
 use super::effect::Effect;
 use super::input::At;
 use super::membership::{MemberId, MemberRole};
-use super::message::{ConfigurationAt, Message, PromiseReport, Refusal};
+use super::message::{BallotRefusal, ConfigurationAt, Message, PromiseReport};
 use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
@@ -344,19 +344,19 @@ impl Replica {
         ballot: Ballot,
         last: Slot,
         configuration_slot: Slot,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), BallotRefusal> {
         // A new member without a configuration has accepted nothing, so it may promise.
         if let Some(known) = self.configurations.active()
             && known.configuration.find(from).is_none()
             && known.slot > configuration_slot
         {
-            return Err(Refusal::NotAMember { slot: known.slot });
+            return Err(BallotRefusal::NotAMember { slot: known.slot });
         }
         if ballot < self.acceptor.promised() {
-            return Err(Refusal::Promised);
+            return Err(BallotRefusal::Promised);
         }
         if self.gone() > last {
-            return Err(Refusal::TooFarBehind { trimmed: self.gone() });
+            return Err(BallotRefusal::TooFarBehind { trimmed: self.gone() });
         }
         Ok(())
     }
@@ -385,7 +385,7 @@ impl Replica {
             }
         };
         if hears_leader || !self.may_promise(peer, at) {
-            return self.refuse(from, ballot, Refusal::Supporting, effects);
+            return self.refuse(from, ballot, BallotRefusal::Supporting, effects);
         }
         let message = Message::CanvassAnswer { ballot };
         effects.push(Effect::Send { to: from, message, last: Slot(0) });
@@ -477,7 +477,7 @@ impl Replica {
             if again && !self.may_promise(peer, at) {
                 // After a restart, the promise in the WAL may be only a reservation, so the lease
                 // rules still apply.
-                return self.refuse(from, ballot, Refusal::Supporting, effects);
+                return self.refuse(from, ballot, BallotRefusal::Supporting, effects);
             }
             if again {
                 self.owner.peer = Some(peer);
@@ -488,7 +488,7 @@ impl Replica {
         }
         let serving = matches!(self.role, Role::Leading(_)) && self.holds_lease(at);
         if serving || !self.may_promise(peer, at) {
-            return self.refuse(from, ballot, Refusal::Supporting, effects);
+            return self.refuse(from, ballot, BallotRefusal::Supporting, effects);
         }
         self.step_down(effects);
         self.acceptor.promise(ballot, effects);
@@ -545,7 +545,7 @@ impl Replica {
         from: MemberId,
         ballot: Ballot,
         promised: Ballot,
-        reason: Refusal,
+        reason: BallotRefusal,
         at: At<'_>,
         effects: &mut Vec<Effect>,
     ) {
@@ -554,7 +554,7 @@ impl Replica {
         {
             // The sender was removed. If it has promised a higher ballot, stop sending to it, but
             // do not step down.
-            let obeys = reason != Refusal::Promised || promised <= leadership.ballot;
+            let obeys = reason != BallotRefusal::Promised || promised <= leadership.ballot;
             return leadership.leaving.retain(|leaving| leaving.id != from || obeys);
         }
         self.highest_seen = self.highest_seen.max(promised);
@@ -569,15 +569,15 @@ impl Replica {
             return;
         }
         match reason {
-            Refusal::Promised if promised > ballot => self.back_off(at, effects),
-            Refusal::NotAMember { slot } if slot > self.configuration_slot() => {
+            BallotRefusal::Promised if promised > ballot => self.back_off(at, effects),
+            BallotRefusal::NotAMember { slot } if slot > self.configuration_slot() => {
                 self.leave(slot, effects);
             }
-            Refusal::TooFarBehind { trimmed } => {
+            BallotRefusal::TooFarBehind { trimmed } => {
                 effects.push(Effect::NeedsSnapshot { from, at_least: trimmed });
                 self.back_off(at, effects);
             }
-            Refusal::Unconfigured => self.introduce(from),
+            BallotRefusal::Unconfigured => self.introduce(from),
             _ => {}
         }
     }

@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
 //! | 1 | 1 | members | 1 to [`MEMBERS_MAX`] |
-//! | 2 | 1 | learners | bit n: member n has no vote. Since cluster version 6 |
+//! | 2 | 1 | learners | bit n: member n has no vote |
 //! | 3 | 1 | zero | |
 //! | 4 | 4 | next_number | the number that the next member gets |
 //! | 8 | 24 × members | members | |

@@ -12,7 +12,7 @@
 use super::effect::Effect;
 use super::input::At;
 use super::membership::{MemberId, MemberRole};
-use super::message::{ConfigurationAt, Message, Offered, Refusal};
+use super::message::{BallotRefusal, ConfigurationAt, Message, Offered};
 use super::offered::{discard, discard_handle, held_of};
 use super::replica::{LeaderSeen, Owner, Replica, Role};
 use crate::ids::{Ballot, Slot};
@@ -32,11 +32,11 @@ impl Replica {
         let promised = self.acceptor.promised();
         let lower = ballot < promised && !planted::has(Bug::AcceptLowerBallot);
         if lower {
-            self.refuse(from, ballot, Refusal::Promised, effects);
+            self.refuse(from, ballot, BallotRefusal::Promised, effects);
             return false;
         }
         if self.configurations.is_empty() {
-            self.refuse(from, ballot, Refusal::Unconfigured, effects);
+            self.refuse(from, ballot, BallotRefusal::Unconfigured, effects);
             return false;
         }
         let mine = matches!(&self.role, Role::Leading(leadership) if leadership.ballot == ballot);
@@ -84,7 +84,7 @@ impl Replica {
         &self,
         to: MemberId,
         ballot: Ballot,
-        reason: Refusal,
+        reason: BallotRefusal,
         effects: &mut Vec<Effect>,
     ) {
         let promised = self.acceptor.promised();
@@ -162,7 +162,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         if ballot < self.acceptor.promised() {
-            return self.refuse(from, ballot, Refusal::Promised, effects);
+            return self.refuse(from, ballot, BallotRefusal::Promised, effects);
         }
         if configuration.slot > base {
             self.protocol_errors += 1;

@@ -5,7 +5,7 @@ use super::effect::Effect;
 use super::election::Candidacy;
 use super::input::At;
 use super::membership::MemberId;
-use super::message::{Message, Offered, PromiseReport, Refusal};
+use super::message::{BallotRefusal, Message, Offered, PromiseReport};
 use super::offered::{discard, discard_handle, held_of};
 use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
@@ -183,7 +183,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         if ballot != self.acceptor.promised() || self.owner.member != Some(from) {
-            return self.refuse(from, ballot, Refusal::Promised, effects);
+            return self.refuse(from, ballot, BallotRefusal::Promised, effects);
         }
         let last = last.min(self.acceptor.journal().last());
         if first > last || first <= self.gone() {

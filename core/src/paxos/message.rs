@@ -81,7 +81,7 @@ pub struct PromiseReport {
 
 /// Why a member refuses a ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Refusal {
+pub enum BallotRefusal {
     /// The member has promised a higher ballot. The sender stops using its own.
     Promised,
     /// The member supports the current leader, or may have before it restarted. The sender retries.
@@ -144,7 +144,7 @@ pub enum Message {
         /// The highest ballot that the member has promised.
         promised: Ballot,
         /// The reason.
-        reason: Refusal,
+        reason: BallotRefusal,
     },
     /// Requests the entries that the receiver holds in this range.
     Fetch {

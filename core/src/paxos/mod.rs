@@ -118,7 +118,7 @@ pub use membership::{
     VOTERS_PER_AZ_MAX,
 };
 pub use message::{
-    ConfigurationAt, EntryKind, Message, Offered, Payload, PromiseReport, Refusal, Run,
+    BallotRefusal, ConfigurationAt, EntryKind, Message, Offered, Payload, PromiseReport, Run,
 };
 pub use replica::Replica;
 pub use settings::Settings;

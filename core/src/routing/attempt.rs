@@ -97,12 +97,12 @@ pub enum Event<A> {
         sent: bool,
     },
     /// The node refused the request.
-    Refused(Refusal<A>),
+    Refused(NodeRefusal<A>),
 }
 
 /// A node's refusal of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal<A> {
+pub struct NodeRefusal<A> {
     /// The error code.
     pub code: ErrorCode,
     /// The advised delay before a retry.
@@ -351,7 +351,7 @@ impl<A: Clone + PartialEq> Attempt<A> {
     fn refused(
         &mut self,
         from: &A,
-        refusal: Refusal<A>,
+        refusal: NodeRefusal<A>,
         now: Nanos,
         random: u64,
         known: &mut impl Candidates<At = A>,
@@ -390,7 +390,7 @@ impl<A: Clone + PartialEq> Attempt<A> {
     fn busy(
         &mut self,
         from: &A,
-        refusal: Refusal<A>,
+        refusal: NodeRefusal<A>,
         now: Nanos,
         random: u64,
         known: &mut impl Candidates<At = A>,
@@ -445,7 +445,7 @@ impl<A: Clone + PartialEq> Attempt<A> {
     fn redirected(
         &mut self,
         from: &A,
-        refusal: Refusal<A>,
+        refusal: NodeRefusal<A>,
         now: Nanos,
         random: u64,
         known: &mut impl Candidates<At = A>,

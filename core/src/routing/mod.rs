@@ -63,7 +63,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use attempt::{Attempt, Event, Policy, Reason, Refusal, Request, Step};
+pub use attempt::{Attempt, Event, NodeRefusal, Policy, Reason, Request, Step};
 pub use boundaries::BoundaryQuery;
 pub use map::{Route, RouteMap};
 pub use record::{KeyRange, PartitionRecord, SEPARATOR_BYTES_MAX, Separator};

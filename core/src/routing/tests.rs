@@ -65,7 +65,7 @@ const READ: Request = Request { writes: false, ..WRITE };
 const READ_OF_ANY: Request = Request { needs_leader: false, ..READ };
 
 fn refusal(code: ErrorCode) -> Event<usize> {
-    Event::Refused(Refusal { code, retry_after_nanos: None, leader: None })
+    Event::Refused(NodeRefusal { code, retry_after_nanos: None, leader: None })
 }
 
 /// Anything that can become of a request, however unlikely.
@@ -75,12 +75,12 @@ fn any_event(random: &mut Random, nodes: usize) -> Option<Event<usize>> {
         1 => Event::Unreachable,
         2 | 3 => Event::Lost { sent: random.chance(30) },
         4 => Event::Late { sent: random.chance(50) },
-        5..8 => Event::Refused(Refusal {
+        5..8 => Event::Refused(NodeRefusal {
             code: ErrorCode::NotLeader,
             retry_after_nanos: random.chance(30).then(|| random.next() % (50 * MILLI)),
             leader: random.chance(60).then(|| random.below(nodes)),
         }),
-        _ => Event::Refused(Refusal {
+        _ => Event::Refused(NodeRefusal {
             code: ErrorCode::ALL[random.below(ErrorCode::ALL.len())],
             retry_after_nanos: random.chance(40).then(|| random.next() % (400 * MILLI)),
             leader: None,
@@ -229,7 +229,7 @@ fn a_named_leader_is_asked_at_once_and_remembered() {
     let mut known = Known::ready(5);
     let told = |at, _| {
         let code = ErrorCode::NotLeader;
-        let refusal = Refusal { code, retry_after_nanos: None, leader: Some(3) };
+        let refusal = NodeRefusal { code, retry_after_nanos: None, leader: Some(3) };
         (at != 3).then_some(Event::Refused(refusal))
     };
     assert_eq!(run(WRITE, &mut known, 1, told).unwrap(), (0, vec![1, 3]));
@@ -243,7 +243,7 @@ fn a_named_leader_is_asked_at_once_and_remembered() {
 fn members_that_send_a_request_in_a_circle_are_asked_with_pauses() {
     let circle = |at, _| {
         let (code, leader) = (ErrorCode::NotLeader, Some((at + 1) % 3));
-        Some(Event::Refused(Refusal { code, retry_after_nanos: None, leader }))
+        Some(Event::Refused(NodeRefusal { code, retry_after_nanos: None, leader }))
     };
     let mut asked = 0;
     let counted = |at, now| {
@@ -305,7 +305,7 @@ fn divided(at: usize) -> Event<usize> {
         1 => (ErrorCode::NotLeader, None, Some(2)),
         _ => (ErrorCode::WrongPartition, Some(Nanos::PER_MICRO), None),
     };
-    Event::Refused(Refusal { code, retry_after_nanos, leader })
+    Event::Refused(NodeRefusal { code, retry_after_nanos, leader })
 }
 
 #[test]
@@ -358,7 +358,8 @@ fn a_node_without_the_partition_is_not_asked_again_because_others_find_theirs_th
             self.0.state(at)
         }
     }
-    let event = Refusal { code: ErrorCode::NotLeader, retry_after_nanos: None, leader: Some(3) };
+    let event =
+        NodeRefusal { code: ErrorCode::NotLeader, retry_after_nanos: None, leader: Some(3) };
     let mut attempt = Attempt::new(WRITE, Policy::default(), Nanos(u64::MAX), 0);
     let step = attempt.failed(1, Event::Refused(event), Nanos(0), 0, &mut Forgetful(known));
     assert!(matches!(step, Step::Send { to: 3, .. }), "{step:?}");
@@ -385,7 +386,7 @@ fn a_busy_node_is_asked_again_as_often_as_the_policy_says() {
     let busy = |at, now| {
         asked.push((at, now));
         let (code, retry_after_nanos) = (ErrorCode::Overloaded, Some(60 * MILLI));
-        Some(Event::Refused(Refusal { code, retry_after_nanos, leader: None }))
+        Some(Event::Refused(NodeRefusal { code, retry_after_nanos, leader: None }))
     };
     assert_eq!(run(WRITE, &mut Known::ready(3), 1, busy), Err(Reason::Refused));
     assert_eq!(asked.len(), 9);

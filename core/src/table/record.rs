@@ -293,7 +293,7 @@ impl From<&PartitionRecord> for PartitionDescription {
             group: record.group,
             shard: record.shard(),
             founders,
-            // Programs of before version 6 know no learners, and nobody asks them for anything.
+            // Learners serve no requests.
             members: (!begins).then(|| record.members.without_learners()),
             hash_first,
             hash_last,

@@ -138,8 +138,7 @@ impl Coordinator {
         Coordinator::claiming_as(None, request, first_table)
     }
 
-    /// The same, with a claim that binds only this principal (**Rule (tokens)**). The caller may name a principal
-    /// only when cluster version 17 is active, because an older home knows only one name of a receipt.
+    /// The same, with a claim that binds only this principal (**Rule (tokens)**).
     ///
     /// # Errors
     /// Those of [`Coordinator::new`].
@@ -160,7 +159,7 @@ impl Coordinator {
         Ok((coordinator, next))
     }
 
-    /// Begins a transaction without a claim, as clients of earlier releases do. Only its home knows its token.
+    /// Begins a transaction without a claim. Only its home knows its token.
     ///
     /// # Errors
     /// It has too few or too many actions, or two for one item.
@@ -391,10 +390,6 @@ impl Coordinator {
                     && cause.is(ErrorCode::UnknownTable)
                     && self.own != 0 =>
             {
-                Next::done(Outcome::Failed(failure))
-            }
-            // A node or a router of an earlier version has not understood the Decide either.
-            Err(failure) if failure.is(ErrorCode::UnknownKind) && failure == cause => {
                 Next::done(Outcome::Failed(failure))
             }
             _ => self.resolve(at, cause, RETRY_MICROS),

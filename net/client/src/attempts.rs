@@ -18,7 +18,7 @@ use super::deadline::{Deadline, random};
 use super::endpoint::{Endpoint, State};
 use super::error::{ClientError, Lost, ProtocolError, UnknownCause};
 use super::exchange::NoReply;
-use super::wire::{Answer, Call, Received, Refusal};
+use super::wire::{Answer, Call, ErrorResponse, Received};
 
 /// A busy node may miss a deadline that is this near.
 const LAST_MOMENT_NANOS: u64 = 500 * Nanos::PER_MILLI;
@@ -41,7 +41,7 @@ enum Failure {
     Connect(SocketAddr, std::io::Error),
     Lost(Lost),
     Late,
-    Refused(Refusal),
+    Refused(ErrorResponse),
 }
 
 impl Failure {
@@ -51,10 +51,10 @@ impl Failure {
             Failure::Connect(_, error) => Outcome::of_io_error(error),
             Failure::Lost(lost) => lost.outcome(),
             Failure::Late => Outcome::Timeout,
-            Failure::Refused(Refusal { leader: Some(leader), .. }) => {
+            Failure::Refused(ErrorResponse { leader: Some(leader), .. }) => {
                 return trace::note(*leader, None);
             }
-            Failure::Refused(Refusal { code: WrongPartition | TooStale, .. }) => {
+            Failure::Refused(ErrorResponse { code: WrongPartition | TooStale, .. }) => {
                 return trace::note(shard, None);
             }
             Failure::Refused(refusal) => Outcome::of_cause(refusal.code, refusal.cause),
@@ -156,7 +156,7 @@ impl<'a> Attempts<'a> {
                 if let Some(named) = refusal.leader {
                     self.cluster.note_redirect(self.place.group, to.addr(), named);
                 }
-                let event = Event::Refused(routing::Refusal {
+                let event = Event::Refused(routing::NodeRefusal {
                     code: refusal.code,
                     retry_after_nanos: refusal.retry_after.map(|wish| wish.as_nanos() as u64),
                     leader: refusal.leader.map(|leader| self.cluster.endpoint_at(leader)),

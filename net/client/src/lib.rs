@@ -51,6 +51,8 @@
 //! The client does not track which nodes hold a group's replicas. An eventually consistent read
 //! goes to the nodes in turn, and a node without a replica redirects it.
 
+#![warn(missing_docs)]
+
 mod addresses;
 mod attempts;
 #[doc(hidden)]

@@ -29,7 +29,7 @@ pub struct ReplicaDescription {
     pub differences: u64,
     /// The first of them, and its range.
     pub first_difference: Option<String>,
-    /// That comparison covers the writes up to this time. Older releases do not report it.
+    /// That comparison covers the writes up to this time.
     pub verified_up_to: Option<SystemTime>,
     /// The keys that differed by later writes, which may have been on their way.
     pub pending_keys: u64,
@@ -98,7 +98,7 @@ impl Table {
     pub async fn replica_loss(&self, region: &str) -> Result<Option<SystemTime>, ClientError> {
         let replicas = self.settings().await?.1.feature_state.replicas;
         let Some(replicas) = replicas else { return Ok(None) };
-        // Before cluster version 13, no removal drains.
+        // A removal that a format before 13 has stored did not drain.
         let is_removed = replicas.regions.members.get(region).is_some_and(|it| it.is_removed);
         let undrained = is_removed.then_some(replicas.regions.floor_micros);
         Ok(replicas.safeguards.map_or(undrained, |it| it.losses.get(region).copied()).map(time))

@@ -126,10 +126,10 @@ impl Received {
         refusal.map(Answer::Refused).map_err(|error| not_understood(error, write))
     }
 
-    fn not_leader(&self, reached: IpAddr) -> Result<Refusal, ProtocolError> {
+    fn not_leader(&self, reached: IpAddr) -> Result<ErrorResponse, ProtocolError> {
         let reply = self.message::<ArchivedNotLeaderReply>(Kind::NotLeaderReply)?;
         let leader = reply.leader(reached);
-        Ok(Refusal {
+        Ok(ErrorResponse {
             code: ErrorCode::NotLeader,
             cause: ErrorCause::Other,
             message: match leader {
@@ -192,10 +192,10 @@ impl Received {
     }
 
     /// What an error reply says.
-    fn refusal(&self) -> Result<Refusal, ProtocolError> {
+    fn refusal(&self) -> Result<ErrorResponse, ProtocolError> {
         let reply = self.message::<ArchivedErrorReply<'_>>(Kind::ErrorReply)?;
         let code = reply.code.to_native();
-        Ok(Refusal {
+        Ok(ErrorResponse {
             code: ErrorCode::from_wire(code).ok_or(ProtocolError::ErrorCode { code })?,
             cause: self.cause,
             message: reply.message.get().to_owned(),
@@ -222,12 +222,12 @@ pub(super) enum Answer {
     /// Of the kind asked for, or none that is known; not looked at yet.
     Reply,
     /// A named reason why there is none.
-    Refused(Refusal),
+    Refused(ErrorResponse),
 }
 
 /// An error reply or "the leader is …", read.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(super) struct ErrorResponse {
     pub(super) code: ErrorCode,
     pub(super) cause: ErrorCause,
     pub(super) message: String,
@@ -237,7 +237,7 @@ pub(super) struct Refusal {
     pub(super) leader: Option<SocketAddr>,
 }
 
-impl Refusal {
+impl ErrorResponse {
     pub(super) fn into_error(self, write: bool) -> ClientError {
         if write && !self.code.had_no_effect() {
             return ClientError::Unknown { cause: UnknownCause::of(self.code, self.message) };

@@ -2,7 +2,6 @@
 //!
 //! A server's logic is a [`machine::Machine`]: it takes events, returns effects, and makes no system calls. [`ring`]
 //! drives it in production, and the simulator drives the same code.
-#![allow(missing_docs, reason = "this is no API: an item is public only for the servers' crates")]
 
 pub mod accept;
 pub mod clients;

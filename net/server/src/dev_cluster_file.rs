@@ -27,22 +27,16 @@ pub struct ClusterFile {
     /// The first node was standalone before, so its directory is DATA itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub began_alone: bool,
-    /// The nodes that ever were, by place, each by the id that is kept with its data. A directory that
-    /// was deleted comes back as another node, in another place.
-    #[serde(default)]
+    /// The nodes' ids by place, in a directory from before format 18, whose nodes have no cluster.json.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub places: Vec<String>,
 }
 
 impl ClusterFile {
-    /// Every node in its place: those that are there, and those whose data are gone.
-    pub fn place(&mut self, nodes: Vec<TopologyNode>) -> Vec<TopologyNode> {
+    /// Migrates `places` to a node list, in which a node that is not among `nodes` is gone.
+    #[must_use]
+    pub fn migrate(&self, nodes: &[TopologyNode]) -> Vec<TopologyNode> {
         let name = |node_id: [u8; 16]| format!("{:032x}", u128::from_be_bytes(node_id));
-        for node in &nodes {
-            let name = name(node.node_id);
-            if !self.places.contains(&name) {
-                self.places.push(name);
-            }
-        }
         let in_place = |place: &String| {
             let found = nodes.iter().find(|node| name(node.node_id) == *place);
             found.cloned().unwrap_or_else(|| {

@@ -47,7 +47,7 @@ impl Jobs {
         Jobs::gather_by_node(survey).0
     }
 
-    /// Also returns each node's usage, which an older release lacks, or why the node has sent no report.
+    /// Also returns each node's usage, or why the node has sent no report.
     pub(crate) fn gather_by_node(survey: &Survey) -> (Jobs, Vec<Result<Option<Usage>, Failure>>) {
         let (mut all, mut nodes) = (Jobs::default(), Vec::new());
         std::thread::scope(|scope| {

@@ -10,7 +10,6 @@
 //! | [`dev_cluster_file`], [`disk_profile`], [`key_file`], [`superseded`] | small files that commands write and nodes read |
 //! | [`address`], [`names`], [`dm_crypt`] | addresses, DNS, encrypted devices |
 //! | [`exit`], [`console`], [`logging`], [`signals`] | the process's exit codes, output and signals |
-#![allow(missing_docs, reason = "this is no API: an item is public only for the `forebay` binary")]
 
 pub mod address;
 pub mod admin_client;

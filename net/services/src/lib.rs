@@ -37,4 +37,4 @@ pub use indexes::pump::{Pump, PumpOptions, PumpStats, TableStats};
 pub use runtime::cluster::Transport;
 pub use runtime::{CallError, ClusterError, Reply, Request};
 pub use runtime::{scheduler, supervisor};
-pub use transactions::{Recovery, RecoveryOptions, RecoveryStats};
+pub use transactions::{RecoveryOptions, RecoveryStats, TransactionRecovery};

@@ -8,13 +8,7 @@ use crate::error::Error;
 use crate::folders::ClusterFolder;
 
 impl ClusterFolder<'_> {
-    /// Stores the complete list of access keys. Storing a revision again replaces its object.
-    pub async fn put_access_keys(self, revision: u64, keys: &impl Serialize) -> Result<(), Error> {
-        let store = self.store.requiring_encryption();
-        store.put_revision(&self.path("access-keys"), revision, keys).await
-    }
-
-    /// The newest access keys. If that list is corrupt, an older one is not used, because it may have revoked keys.
+    /// The newest access keys of an archive that has no [access list](Self::access_list) yet.
     pub async fn access_keys<T: DeserializeOwned>(self) -> Result<Option<T>, Error> {
         self.store.requiring_encryption().last_revision(&self.path("access-keys")).await
     }
@@ -24,16 +18,15 @@ impl ClusterFolder<'_> {
         Ok(self.store.names(&self.path("access-keys")).await?.pop().map_or(0, |it| it.micros))
     }
 
-    /// Stores all access keys together with the policies, roles and issuers. Earlier releases read only the object of
-    /// [`Self::put_access_keys`], which therefore lacks the keys that a policy could deny.
+    /// Stores all access keys together with the policies, roles and issuers. Storing a revision again replaces its
+    /// object. Any [older list](Self::access_keys) goes, because it may have revoked keys.
     pub async fn put_access_list(self, revision: u64, list: &impl Serialize) -> Result<(), Error> {
-        self.store
-            .requiring_encryption()
-            .put_revision(&self.path("access-list"), revision, list)
-            .await
+        let store = self.store.requiring_encryption();
+        store.put_revision(&self.path("access-list"), revision, list).await?;
+        store.clear(&self.path("access-keys")).await
     }
 
-    /// The newest list of keys, policies, roles and issuers. None before cluster version 17.
+    /// The newest list of keys, policies, roles and issuers. If it is corrupt, an older one is not used.
     pub async fn access_list<T: DeserializeOwned>(self) -> Result<Option<T>, Error> {
         self.store.requiring_encryption().last_revision(&self.path("access-list")).await
     }

@@ -10,7 +10,6 @@ use crate::log::LogStats;
 
 /// One shard's storage in numbers.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct StoreStats {
     pub log: LogStats,
     pub log_batches_in_flight: u64,

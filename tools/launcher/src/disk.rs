@@ -46,7 +46,6 @@ impl Drop for Mount {
 
 /// The file systems that the manual recommends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum FileSystem {
     Ext4,
     Xfs,

@@ -7,7 +7,6 @@ use crate::responds;
 
 /// A store that Forebay is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Peer {
     Redis,
     Valkey,

@@ -108,7 +108,7 @@ class Migration(ProgramCase):
             # The splits must fall into the scan, however fast that is.
             copy.process.send_signal(signal.SIGSTOP)
             for dev in [source, target]:
-                forebay("admin", "split", dev.node, "--table", "large", "--at", "key-0", "1").check_returncode()
+                forebay("admin", "split", "--node", dev.node, "--table", "large", "--at", "key-0", "1").check_returncode()
             self.assertTrue(scans())
             copy.process.send_signal(signal.SIGCONT)
             copy.wait(copy.is_in_sync, 600)

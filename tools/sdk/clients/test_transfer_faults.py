@@ -92,7 +92,7 @@ class MigrationFaults(unittest.TestCase):
         return traffic.total()
 
     def coordinator(self) -> Node:
-        lines = forebay("admin", "nodes", self.all).stdout.splitlines()
+        lines = forebay("admin", "nodes", "--node", self.all).stdout.splitlines()
         return next((it for it in self.nodes for line in lines if it.native in line and "the system group" in line), self.nodes[0])
 
     def test_both_end_exact_within_their_memory_and_repeat_little(self) -> None:
@@ -104,7 +104,7 @@ class MigrationFaults(unittest.TestCase):
         forebay("archive", "exclude", "calm", "--node", self.all).check_returncode()
         self.assertLess(self.transfer("import", "wide", "s3://files/in/", "--key", "pk:S", is_calm=False), 2 * calm)
         forebay("backup", "create", "wide", "archived", "--node", self.all).check_returncode()
-        eventually(lambda: "no job" in forebay("jobs", self.all).stdout or time.sleep(1))
+        eventually(lambda: "no job" in forebay("jobs", "--node", self.all).stdout or time.sleep(1))
         calm, stormy = (self.transfer("export", "wide", f"s3://files/{it}", is_calm=it) for it in [True, False])
         self.assertLess(stormy, 2 * calm)
         for prefix in ["files/True", "files/False"]:

@@ -539,7 +539,7 @@ impl Node {
         let clock = move || Nanos(glance.load(Ordering::Relaxed));
         let TopologyNode { az, peer, .. } = self.listed();
         let (clock, belongs_to) = (ShardClock(Arc::new(clock)), None);
-        ClusterContext { az, peer, clock, grows: true, belongs_to }
+        ClusterContext { az, peer, clock, belongs_to }
     }
 
     /// The cluster has grown, or this node is one of it from now on: it is written down, and the shard

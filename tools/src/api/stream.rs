@@ -138,7 +138,7 @@ impl Stream<'_> {
     }
 
     /// The time of the shard's last expired record in microseconds, or 0, and an iterator just after that record. None
-    /// from a server that does not report it, such as DynamoDB or release 0.2.0.
+    /// from a server that does not report it, such as DynamoDB.
     pub(crate) async fn after_expired(self, shard: &str) -> Sent<Option<(u64, String)>> {
         let request = json!({ "StreamArn": self.arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON", "ReturnLastExpired": true });
         let response = match self.endpoint.ask("GetShardIterator", &request).await {

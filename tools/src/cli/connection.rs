@@ -29,42 +29,7 @@ pub(crate) struct Connection {
     certificates: Option<PathBuf>,
 }
 
-/// The released spelling of `--node` in the commands that took it as an argument. The help does not show it.
-#[derive(Debug, clap::Args)]
-pub(crate) struct NodeArgument {
-    #[arg(value_name = "HOST:PORT", hide = true, conflicts_with = "node")]
-    address: Option<String>,
-}
-
-/// A table's name. In the released spelling, the nodes come before it.
-#[derive(Debug, clap::Args)]
-pub(crate) struct TableArgument {
-    /// The table's name
-    #[arg(value_name = "TABLE")]
-    first: String,
-    // Clap's `allow_missing_positional` would reject an option between the two.
-    #[arg(value_name = "TABLE", hide = true, conflicts_with = "node")]
-    second: Option<String>,
-}
-
 impl Connection {
-    /// The same, with the nodes of the argument if that was given.
-    pub(crate) fn with(&self, NodeArgument { address }: &NodeArgument) -> Connection {
-        Connection { node: address.clone().or_else(|| self.node.clone()), ..self.clone() }
-    }
-
-    /// The node to contact about a table, and the table's name.
-    pub(crate) fn node_and_table<'a>(
-        &'a self,
-        TableArgument { first, second }: &'a TableArgument,
-    ) -> Result<(&'a str, &'a str), Failure> {
-        match second {
-            Some(table) => Ok((first_reachable(list(first)), table)),
-            None if !first.contains(':') => Ok((self.any_node(), first)),
-            None => Err(Failure::new(Exit::Usage, "the table's name is missing; see --help")),
-        }
-    }
-
     /// Whether the command line itself names nodes.
     pub(crate) fn has_node_flag(&self) -> bool {
         self.node.is_some()
@@ -132,33 +97,4 @@ fn first_reachable<'a>(nodes: impl Iterator<Item = &'a str>) -> &'a str {
         })
     };
     others.iter().find(is_reachable).unwrap_or(last)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_node_of_a_table_command_is_a_flag_or_a_first_argument_and_options_may_stand_anywhere() {
-        #[derive(clap::Parser)]
-        struct Line {
-            #[command(flatten)]
-            connection: Connection,
-            #[command(flatten)]
-            table: TableArgument,
-            #[arg(long)]
-            json: bool,
-        }
-        let parse = |words: &str| {
-            let line = <Line as clap::Parser>::try_parse_from(words.split(' ')).ok()?;
-            let (node, table) = line.connection.node_and_table(&line.table).ok()?;
-            Some(format!("{node} {table}"))
-        };
-        for words in
-            ["x shop --node a:1", "x a:1 shop --json", "x a:1 --json shop", "x --json a:1 shop"]
-        {
-            assert_eq!(parse(words).as_deref(), Some("a:1 shop"), "{words}");
-        }
-        assert_eq!(["x", "x a:1", "x a:1 shop --node b:1"].map(parse), [None, None, None]);
-    }
 }

@@ -7,25 +7,26 @@
 //!
 //! If the cluster grew from a standalone node, DATA itself is the first node's directory.
 //!
-//! Peer ports are free loopback ports, which this process distributes to all nodes at every start.
+//! They are ordinary nodes. But their peer ports are free loopback ports, so this process updates the node list at
+//! every start.
 //!
 //! SIGUSR1 stops a node to simulate a failure, and SIGUSR2 restarts it. The third node stops first,
 //! then the second, because the first three hold the oldest groups.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use forebay_net::metrics::ShardPhase;
+use forebay_net::node::Node;
 use forebay_net::node::config::{ClusterPlace, NodeConfig};
-use forebay_net::node::{Node, NodeError};
-use forebay_net::replication::{Topology, TopologyNode};
+use forebay_net::replication::{Joined, Topology};
 use forebay_net::tls::TlsFiles;
 use forebay_server::dev_cluster_file::{ClusterFile, FILE_NEW, bad_file, read, write};
 use forebay_server::exit::{Exit, Failure};
+use forebay_server::node::cluster_node::{self, ClusterNode};
 use forebay_server::node::lifecycle::Running;
 use forebay_storage::directory::DataDirectory;
 
@@ -146,8 +147,12 @@ pub(crate) fn configs(config: &NodeConfig, nodes: u32, began_alone: bool) -> Vec
 
 /// Rejects a node that `forebay recover` has moved into a new cluster: it would serve independently
 /// of the others.
-pub(crate) fn refuse_recovered(configs: &[NodeConfig]) -> Result<(), Failure> {
-    let recovered = |config: &&NodeConfig| config.data_dir.join("cluster.json").exists();
+pub(crate) fn refuse_recovered(data: &Path, configs: &[NodeConfig]) -> Result<(), Failure> {
+    let own = read(data)?.map(|file| file.cluster_id);
+    let recovered = |config: &&NodeConfig| {
+        let id = cluster_node::cluster_of(&config.data_dir).ok().flatten();
+        id.is_some_and(|id| Some(format!("{id:032x}")) != own)
+    };
     let Some(config) = configs.iter().find(recovered) else { return Ok(()) };
     let shown = config.data_dir.display();
     let message = format!(
@@ -159,45 +164,39 @@ pub(crate) fn refuse_recovered(configs: &[NodeConfig]) -> Result<(), Failure> {
 
 /// Whether a node runs.
 enum State {
-    Running(Box<Node>),
+    Running(Box<ClusterNode>),
     /// It was told to stop.
-    Stopping(JoinHandle<Result<(), NodeError>>),
+    Stopping(JoinHandle<Result<(), Failure>>),
     Stopped,
 }
 
 /// A node, and what it takes to start it again.
 struct DevNode {
     config: NodeConfig,
-    described: TopologyNode,
     state: State,
 }
 
 impl DevNode {
-    fn node(&self) -> Option<&Node> {
+    fn node(&self) -> Option<&ClusterNode> {
         match &self.state {
             State::Running(node) => Some(node),
             _ => None,
         }
     }
 
-    fn node_mut(&mut self) -> Option<&mut Node> {
+    fn node_mut(&mut self) -> Option<&mut ClusterNode> {
         match &mut self.state {
             State::Running(node) => Some(node),
             _ => None,
         }
     }
 
-    /// Starts the node in its directory, where it listened before.
-    fn start(&mut self) -> Result<(), Failure> {
-        let mut config = self.config.clone();
-        if let ([native], [peer]) = (&self.described.native[..], &self.described.peer[..]) {
-            config.native = *native;
-            config.cluster = config.cluster.map(|place| ClusterPlace { peer: *peer, ..place });
+    fn start(&mut self, directory: DataDirectory) -> Result<(), Failure> {
+        let node = cluster_node::listen(self.config.clone(), directory)?;
+        // Clients expect it at the same address after a restart.
+        if let [native] = node.native_addrs()[..] {
+            self.config.native.set_port(native.port());
         }
-        let request = config.directory_request();
-        let directory = DataDirectory::open_or_create(&config.data_dir, &request, &mut |_| {})?;
-        let node = Node::start(&config, directory)?;
-        self.described = node.topology_node().expect("it is one of a cluster");
         self.state = State::Running(Box::new(node));
         Ok(())
     }
@@ -212,28 +211,28 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Tells all nodes of each other.
-    fn distribute_topology(&mut self, bootstrap: bool) -> Result<(), Failure> {
-        let places = self.file.places.clone();
-        let described = self.nodes.iter().map(|dev_node| dev_node.described.clone()).collect();
-        let nodes = self.file.place(described);
-        if self.file.places != places {
-            write(&self.data, &self.file)?;
-        }
-        // All nodes run this binary.
-        let version = ClusterVersion::NEWEST;
-        let topology = Arc::new(Topology {
+    /// Gives the running nodes a list with their present addresses.
+    fn distribute_topology(&mut self) -> Result<(), Failure> {
+        let entries = Vec::from_iter(self.nodes().into_iter().filter_map(Node::topology_node));
+        let mut stored = self.nodes.iter().filter_map(|it| it.node()?.topology());
+        let first = stored.next().cloned().unwrap_or_else(|| Topology {
             cluster_id: self.cluster_id,
-            version,
+            version: ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
             lineage: Default::default(),
-            nodes,
+            nodes: self.file.migrate(&entries),
         });
-        for node in self.nodes.iter_mut().filter_map(DevNode::node_mut) {
-            node.set_topology(&topology, bootstrap)?;
-        }
-        Ok(())
+        let merged = stored.try_fold(first, |all, list| all.merged(list));
+        let merged = merged.map_err(|error| bad_file(&self.data, &error.to_string()))?;
+        // All nodes run this binary.
+        let merged = Topology { version: ClusterVersion::NEWEST, ..merged };
+        let topology = entries.into_iter().fold(merged, Topology::restarted);
+        let joined = Joined { topology, founded: !self.file.bootstrapped };
+        self.nodes
+            .iter_mut()
+            .filter_map(DevNode::node_mut)
+            .try_for_each(|it| it.adopt(joined.clone()))
     }
 
     /// Stops the last of the first three nodes that run, or of all.
@@ -247,7 +246,7 @@ impl Cluster {
         let State::Running(node) = std::mem::replace(&mut dev_node.state, State::Stopped) else {
             unreachable!("just looked")
         };
-        dev_node.state = State::Stopping(std::thread::spawn(move || Node::stop(*node)));
+        dev_node.state = State::Stopping(std::thread::spawn(move || node.stop()));
         let name = place + 1;
         format!(
             "stopping node {name}; SIGUSR2 starts it again, and `forebay admin groups` shows the \
@@ -264,7 +263,12 @@ impl Cluster {
         if matches!(self.nodes[place].state, State::Stopping(_)) {
             return format!("node {name} is still stopping; send the signal again in a moment");
         }
-        let started = self.nodes[place].start().and_then(|()| self.distribute_topology(false));
+        let NodeConfig { data_dir, .. } = &self.nodes[place].config;
+        let request = self.nodes[place].config.directory_request();
+        let started = DataDirectory::open_or_create(data_dir, &request, &mut |_| {})
+            .map_err(Failure::from)
+            .and_then(|directory| self.nodes[place].start(directory))
+            .and_then(|()| self.distribute_topology());
         match started {
             Ok(()) => format!("restarting node {name}"),
             Err(failure) => format!("node {name} failed to start: {}", failure.message),
@@ -287,13 +291,10 @@ pub(crate) fn start(
     let cluster_id = digits.map_err(|error| bad_file(data, &error.to_string()))?.to_be_bytes();
     let mut nodes = Vec::with_capacity(opened.len());
     for (config, directory) in opened {
-        let node = Node::start(&config, directory)?;
-        let described = node.topology_node().expect("it is one of a cluster");
-        nodes.push(DevNode { config, described, state: State::Running(Box::new(node)) });
+        nodes.push_mut(DevNode { config, state: State::Stopped }).start(directory)?;
     }
-    let bootstrap = !file.bootstrapped;
     let mut cluster = Cluster { nodes, data: data.to_owned(), file, cluster_id };
-    cluster.distribute_topology(bootstrap)?;
+    cluster.distribute_topology()?;
     Ok(Box::new(cluster))
 }
 
@@ -319,7 +320,7 @@ fn read_or_create(
 
 impl Running for Cluster {
     fn nodes(&self) -> Vec<&Node> {
-        self.nodes.iter().filter_map(DevNode::node).collect()
+        self.nodes.iter().filter_map(DevNode::node).flat_map(Running::nodes).collect()
     }
 
     fn is_ready(&mut self) -> bool {
@@ -345,7 +346,7 @@ impl Running for Cluster {
                 thread.join().expect("stopping a node does not panic")?;
             }
         }
-        Ok(())
+        self.nodes.iter_mut().filter_map(DevNode::node_mut).try_for_each(Running::step)
     }
 
     fn reload(&mut self) -> Option<Result<(), Failure>> {
@@ -359,13 +360,13 @@ impl Running for Cluster {
 
     fn failure(&mut self) -> Option<Failure> {
         let mut nodes = self.nodes.iter_mut().filter_map(DevNode::node_mut);
-        nodes.find_map(Node::failure).map(Failure::from)
+        nodes.find_map(Running::failure)
     }
 
     fn stop(self: Box<Self>) -> Result<(), Failure> {
         // In parallel, so that each node can transfer leadership while others still run.
         let stop = |dev_node: DevNode| match dev_node.state {
-            State::Running(node) => Some(std::thread::spawn(move || Node::stop(*node))),
+            State::Running(node) => Some(std::thread::spawn(move || node.stop())),
             State::Stopping(thread) => Some(thread),
             State::Stopped => None,
         };
@@ -373,7 +374,7 @@ impl Running for Cluster {
         let mut first = Ok(());
         for thread in stopping {
             let ended = thread.join().expect("stopping a node does not panic");
-            first = first.and(ended.map_err(Failure::from));
+            first = first.and(ended);
         }
         first
     }
@@ -381,6 +382,8 @@ impl Running for Cluster {
 
 #[cfg(test)]
 mod tests {
+    use forebay_net::replication::TopologyNode;
+
     use super::*;
 
     #[test]
@@ -402,7 +405,7 @@ mod tests {
         let at = |port: u16| vec![SocketAddr::from(([127, 0, 0, 1], port))];
         let node = |n: u8| TopologyNode {
             node_id: [n; 16],
-            az: n.into(),
+            az: u16::from(n % 7),
             certified: None,
             native: at(1000 + u16::from(n)),
             peer: at(2000 + u16::from(n)),
@@ -412,13 +415,18 @@ mod tests {
             resize: Default::default(),
             moves: 0,
         };
-        let first = file.place(vec![node(1), node(2), node(3)]);
-        assert_eq!(first, [node(1), node(2), node(3)]);
-        let later = file.place(vec![node(1), node(9), node(3)]);
-        assert_eq!(later.len(), 4);
-        assert_eq!((&later[0], &later[2], &later[3]), (&node(1), &node(3), &node(9)));
-        assert_eq!((later[1].node_id, later[1].peer.len()), ([2; 16], 0));
-        assert_eq!(file.place(vec![node(1), node(9), node(3)]), later);
+        file.places = [1, 2, 3].map(|n| format!("{:032x}", u128::from_be_bytes([n; 16]))).into();
+        let start = |nodes, present: [u8; 3]| {
+            let (cluster_id, version, secured, lineage, leadership) = Default::default();
+            let list = Topology { cluster_id, version, secured, lineage, leadership, nodes };
+            let next = present.map(node).into_iter().fold(list.clone(), Topology::restarted);
+            assert_eq!(list.merged(&next).unwrap(), next, "no stored list undoes the change");
+            next.nodes
+        };
+        let migrated = start(file.migrate(&[1, 9, 3].map(node)), [1, 9, 3]);
+        let later = start(migrated, [1, 9, 10]);
+        let listed = Vec::from_iter(later.iter().map(|it| (it.node_id[0], it.is_gone())));
+        assert_eq!(listed, [(1, false), (2, true), (3, true), (9, false), (10, false)]);
     }
 
     #[test]

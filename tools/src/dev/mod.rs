@@ -474,7 +474,7 @@ impl Args {
             config.shards.get_or_insert(shards);
         }
         let configs = cluster::configs(&config, nodes, began_alone);
-        cluster::refuse_recovered(&configs)?;
+        cluster::refuse_recovered(&config.data_dir, &configs)?;
         for config in &configs {
             config.validate().map_err(|error| {
                 let (option, problem) = in_options(&error);

@@ -39,7 +39,7 @@ struct TablePlacement {
 /// The output of `forebay admin COMMAND ADDRESS ARGUMENTS --json`; None if the command fails.
 fn admin(node: &Node, command: &str, arguments: &[&str]) -> Option<Value> {
     let address = addresses(node, "native")[0].to_string();
-    let output = forebay(&[&["admin", command, &address, "--json"], arguments].concat());
+    let output = forebay(&[&["admin", command, "--node", &address, "--json"], arguments].concat());
     output.status.success().then(|| serde_json::from_slice(&output.stdout).expect("JSON"))
 }
 

@@ -408,7 +408,7 @@ impl Nodes {
         let up = self.running.iter().position(Option::is_some).expect("one runs");
         let (asked, native) = (Instant::now(), self.natives[up].to_string());
         let output = loop {
-            let output = self.admin(&["groups", &native, "--json"]);
+            let output = self.admin(&["groups", "--node", &native, "--json"]);
             if code(&output) == 0 {
                 break output;
             }

@@ -144,7 +144,7 @@ impl Servers {
 
     /// The lines of `admin nodes`, as this node sees them; none if it does not respond.
     pub fn listed(&self, host: &str) -> Vec<Value> {
-        serde_json::from_slice(&self.admin(&format!("nodes {host}:4700 --json")).stdout)
+        serde_json::from_slice(&self.admin(&format!("nodes --node {host}:4700 --json")).stdout)
             .unwrap_or_default()
     }
 

@@ -37,8 +37,6 @@ pub(super) struct Loaded {
     pub(super) cluster: Cluster,
     /// The arguments that `load` and `run` share.
     data: String,
-    /// An older binary may lack `forebay jobs`.
-    is_older: bool,
 }
 
 /// Starts the nodes, and loads the table. The first call decides the number of `records`.
@@ -87,7 +85,7 @@ pub(super) fn load(
     cluster.client(&create_index(1))?;
     quiet(&cluster)?;
     bench.runner.log(&format!("{name}: waiting for its jobs"));
-    let loaded = Loaded { cluster, data, is_older: place.program.is_some() };
+    let loaded = Loaded { cluster, data };
     loaded.settle().map(|()| loaded)
 }
 
@@ -138,10 +136,7 @@ impl Servers for Loaded {
 
     fn settle(&self) -> Result<(), BenchError> {
         poll("waiting for the nodes' jobs", WAIT_MAX, 10 * POLL_INTERVAL, || {
-            match running_job(&self.cluster) {
-                Err(_) if self.is_older => Ok(Ok(())),
-                job => Ok(job?.map_or(Ok(()), Err)),
-            }
+            Ok(running_job(&self.cluster)?.map_or(Ok(()), Err))
         })
     }
 

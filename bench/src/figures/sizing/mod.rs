@@ -120,7 +120,14 @@ impl Rig<'_> {
         })?;
         // GAC servers poll at their full rate only while a table has a limit.
         let node = cluster.natives()[0].to_string();
-        cluster.admin(["table", &node, "metered", "--read-units=1", "--write-units=1"])?;
+        cluster.admin([
+            "table",
+            "--node",
+            &node,
+            "metered",
+            "--read-units=1",
+            "--write-units=1",
+        ])?;
         let [id, secret] = cluster.create_key()?;
         let key = [format!("AWS_ACCESS_KEY_ID={id}"), format!("AWS_SECRET_ACCESS_KEY={secret}")];
         Ok(Rig { args, place, shards, cluster, api, key })

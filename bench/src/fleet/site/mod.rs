@@ -127,8 +127,6 @@ pub(crate) struct Site {
     region: Region,
     generated: Option<Generated>,
     has_routers: bool,
-    /// An older release with several shards waits for itself at SIGTERM, for all of `stop_wait_seconds`.
-    limits_stop_wait: bool,
     /// The archive's directory, which stands for an object store and never loses power.
     archive: Option<String>,
     /// Of the processes that have ended.
@@ -149,7 +147,6 @@ impl Site {
         region: Region,
     ) -> Result<Site, BenchError> {
         let program = super::forebay::forebay("forebay", &Place::at(data_dir, None))?;
-        let is_older = first.is_some();
         let first = first.map_or_else(|| program.clone(), |path| path.display().to_string());
         let sample = output_of("forebay", &first, &["node", "--print-sample-config"])?;
         let dir = OwnedDir::create(data_dir, "gameday")?;
@@ -168,7 +165,6 @@ impl Site {
             program,
             region,
             generated,
-            limits_stop_wait: is_older && sample.contains("# stop_wait_seconds = "),
             has_routers: sample.contains("\n[router]"),
             archive: sample.contains("\n# [archive]").then_some(archive),
             findings: Findings::default(),
@@ -204,7 +200,6 @@ impl Site {
             [NATIVE_PORT, HTTP_PORT, PEER_PORT].map(|at| (port.address(), at).into());
         let plan = &mut self.plan;
         (plan.natives[node], plan.https[node], plan.peers[node]) = (native, http, peer);
-        let stop_wait = if self.limits_stop_wait { "stop_wait_seconds = 5\n" } else { "" };
         let delay =
             self.region.rebuild_after_seconds.map(|it| format!("rebuild_after_seconds = {it}\n"));
         let sharing = if self.region.shares_zones { "share_zones = true\n" } else { "" };
@@ -215,12 +210,9 @@ impl Site {
         let archive = self.archive.as_ref().map(section).unwrap_or_default();
         let mut text = match &self.generated {
             Some(files) => files.config(node, &dir.join("disk/data"), &delay)?,
-            None => plan.config(
-                node,
-                &dir.join("disk/data"),
-                "",
-                &format!("{stop_wait}{delay}{roles}{archive}"),
-            ),
+            None => {
+                plan.config(node, &dir.join("disk/data"), "", &format!("{delay}{roles}{archive}"))
+            }
         };
         if let all @ [first, _] = &Vec::from_iter(drives.iter().map(data_directory))[..] {
             text = text.replace(&format!("{first:?}"), &format!("{all:?}"));
@@ -455,7 +447,7 @@ impl Site {
 
     /// The replicas of all groups, as `forebay admin groups` lists them.
     pub(crate) fn replicas(&self) -> Result<Vec<GroupDescription>, BenchError> {
-        let json = self.forebay("admin groups NODE --json")?;
+        let json = self.forebay("admin groups --node NODE --json")?;
         let replicas: Vec<(SocketAddr, GroupDescription)> = serde_json::from_str(&json)
             .map_err(|error| BenchError::Io { what: "reading the groups", source: error.into() })?;
         Ok(replicas.into_iter().map(|(_, replica)| replica).collect())

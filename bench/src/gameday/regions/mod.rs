@@ -93,7 +93,8 @@ impl World {
 
     fn split(&self, region: usize) -> Result<(), BenchError> {
         self.say(&format!("split in {}", NAMES[region]));
-        let split = || self.sites[region].forebay(&format!("admin split NODE --table {TABLE}"));
+        let split =
+            || self.sites[region].forebay(&format!("admin split --node NODE --table {TABLE}"));
         until("splitting", || split().map_err(|it| it.to_string())).map(drop)
     }
 

@@ -7,7 +7,6 @@ use super::{AccessKey, AccessPage, Entry, Grants, Issuer, Resource, Secret};
 /// A command for the system group's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum AccessCommand {
     /// Reads the changes that follow this revision, without their secrets.
     List(u64),
@@ -89,7 +88,7 @@ impl AccessCommand {
         ("", detail)
     }
 
-    /// Whether the command changes nothing. Those commands work at any cluster version.
+    /// Whether the command changes nothing.
     #[must_use]
     pub fn is_read(&self) -> bool {
         matches!(self, Self::List(_) | Self::Sources | Self::GetResourcePolicy(_))

@@ -33,10 +33,9 @@ pub(crate) struct Principal {
     /// The ARN of the user or session.
     pub(crate) caller_arn: String,
     pub(crate) user_id: String,
-    /// What a write and its retries have in common, even across a refresh of their credentials.
+    /// What a write and its retries have in common, even across a refresh of their credentials. A
+    /// transaction's token binds only this scope (**Rule (tokens)**).
     pub(crate) retry_scope: String,
-    /// Whether a transaction's token binds only this `retry_scope` (**Rule (tokens)**).
-    pub(crate) has_own_tokens: bool,
     pub(crate) retry_ids: RetryIds,
     pub(crate) rights: Rights,
     pub(crate) policies: Policies,

@@ -113,8 +113,6 @@ pub struct Directory {
     /// A running call keeps the version that it began with.
     pub(super) resources: Arc<Resources>,
     pub(crate) session_keys: Option<SessionKeys>,
-    /// Whether the entries come from the access list, which proves that cluster version 17 is active.
-    is_listed: bool,
 }
 
 pub(super) struct Key {
@@ -138,7 +136,6 @@ fn compile(document: &Document, kind: Kind) -> Arc<Policy> {
 impl Directory {
     /// Applies changes of the access list.
     pub fn apply<'c>(&mut self, changes: impl Iterator<Item = &'c Change> + Clone) {
-        self.is_listed = true;
         let mut changed_policies = Vec::new();
         for change in changes.clone() {
             let (kind, name) = change.name.split_once('/').unwrap_or((&change.name, ""));
@@ -233,7 +230,6 @@ impl Directory {
             arn,
             user_id: info.id.clone(),
             retry_scope: info.id.clone(),
-            has_own_tokens: self.is_listed,
             retry_ids: info.retry_ids,
             rights: info.rights.clone(),
             policies: grants.policies.iter().map(|name| self.policy(name, None)).collect(),
@@ -283,7 +279,6 @@ impl Directory {
                 Source::Key(id) => format!("{role_id} {id}"),
                 Source::Web { issuer, subject, .. } => format!("{role_id} {issuer} {subject}"),
             },
-            has_own_tokens: self.is_listed,
             retry_ids,
             rights: Rights::default(),
             policies: grants.policies.iter().map(|name| self.policy(name, None)).collect(),

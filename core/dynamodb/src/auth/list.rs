@@ -17,7 +17,7 @@ use forebay_core::random;
 use forebay_core::time::Nanos;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessKey, Entry, Grants, Right};
+use super::{AccessKey, Entry, Grants};
 
 /// The tombstones that a list keeps.
 pub const TOMBSTONES_MAX: usize = 1024;
@@ -164,24 +164,6 @@ impl AccessList {
             Some(Entry::Key(key, grants)) => Some((key, grants)),
             _ => None,
         })
-    }
-
-    /// The keys that no policy could deny anything. **Rule (fail closed).** A server of an older release, which knows
-    /// only rights, gets no others.
-    #[must_use]
-    pub fn undeniable_keys(&self) -> Vec<AccessKey> {
-        let guarded = Vec::from_iter(self.entries("table/").filter_map(|entry| match entry {
-            Entry::Resource(it) if it.document.has_deny => Some(&it.resource.table),
-            _ => None,
-        }));
-        let only_allows = |name: &String| matches!(self.get(&format!("policy/{name}")), Some(Entry::Policy(it)) if !it.document.has_deny);
-        let is_undeniable = |(key, grants): &(&AccessKey, &Grants)| {
-            // Such a server lets any key list the tables.
-            key.info.rights != super::Rights::default()
-                && grants.policies.iter().all(only_allows)
-                && !guarded.iter().any(|table| key.info.rights.allow(Right::Describe, table))
-        };
-        self.keys().filter(is_undeniable).map(|(key, _)| key.clone()).collect()
     }
 
     /// Applies a change. Returns the name of the tombstone that it has displaced.

@@ -2,7 +2,7 @@
 
 use forebay_core::time::Nanos;
 
-use super::policies::{app, attached, change, on_things, policy};
+use super::policies::{app, change};
 use super::*;
 use crate::auth::{AccessList, AccessPage, Change, Entry, Follower, Grants, Verifier};
 
@@ -87,26 +87,4 @@ fn a_leader_without_the_cluster_key_revokes_keys_and_adds_none() {
     assert_eq!(format!("{:?}", router.1), r#"{"2"}"#);
     router.follow(&[&list], 0).unwrap();
     assert_eq!(router.1.key_count(), 2);
-}
-
-#[test]
-fn an_older_server_gets_no_key_that_a_policy_could_deny() {
-    let statement = |effect| json!({ "Effect": effect });
-    for (entry, tables, grants, is_sent) in [
-        (policy(statement("Allow")), "things", attached(), true),
-        (policy(statement("Deny")), "things", attached(), false),
-        (policy(statement("Deny")), "things", Grants::default(), true),
-        (on_things(statement("Allow")), "things", Grants::default(), true),
-        (on_things(statement("Deny")), "th*", Grants::default(), false),
-        (on_things(statement("Deny")), "others", Grants::default(), true),
-        (policy(statement("Allow")), "", attached(), false),
-    ] {
-        let mut list = AccessList::default();
-        list.apply(change(1, entry));
-        list.apply(change(
-            2,
-            Entry::Key(app(&Vec::from_iter(tables.split_terminator(','))), grants),
-        ));
-        assert_eq!(list.undeniable_keys().len(), usize::from(is_sent), "{list:?}");
-    }
 }

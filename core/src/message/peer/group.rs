@@ -10,8 +10,8 @@ use super::error::PeerError;
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Epoch;
 use crate::paxos::{
-    CONFIGURATION_BYTES_MAX, Configuration, ConfigurationAt, MemberId, MemberNumber, Message,
-    PromiseReport, Refusal, Run,
+    BallotRefusal, CONFIGURATION_BYTES_MAX, Configuration, ConfigurationAt, MemberId, MemberNumber,
+    Message, PromiseReport, Run,
 };
 use crate::split::Lineage;
 
@@ -189,11 +189,11 @@ impl Body {
                 ballot: ballot.0,
                 promised: promised.0,
                 reason: match *reason {
-                    Refusal::Promised => WireRefusal::Promised,
-                    Refusal::Supporting => WireRefusal::Supporting,
-                    Refusal::NotAMember { slot } => WireRefusal::NotAMember { slot: slot.0 },
-                    Refusal::Unconfigured => WireRefusal::Unconfigured,
-                    Refusal::TooFarBehind { trimmed } => {
+                    BallotRefusal::Promised => WireRefusal::Promised,
+                    BallotRefusal::Supporting => WireRefusal::Supporting,
+                    BallotRefusal::NotAMember { slot } => WireRefusal::NotAMember { slot: slot.0 },
+                    BallotRefusal::Unconfigured => WireRefusal::Unconfigured,
+                    BallotRefusal::TooFarBehind { trimmed } => {
                         WireRefusal::TooFarBehind { trimmed: trimmed.0 }
                     }
                 },
@@ -336,16 +336,16 @@ impl ArchivedWireConfiguration {
 }
 
 impl ArchivedWireRefusal {
-    fn to_refusal(&self) -> Result<Refusal, PeerError> {
+    fn to_refusal(&self) -> Result<BallotRefusal, PeerError> {
         Ok(match self {
-            ArchivedWireRefusal::Promised => Refusal::Promised,
-            ArchivedWireRefusal::Supporting => Refusal::Supporting,
+            ArchivedWireRefusal::Promised => BallotRefusal::Promised,
+            ArchivedWireRefusal::Supporting => BallotRefusal::Supporting,
             ArchivedWireRefusal::NotAMember { slot: at } => {
-                Refusal::NotAMember { slot: slot("a configuration's", *at)? }
+                BallotRefusal::NotAMember { slot: slot("a configuration's", *at)? }
             }
-            ArchivedWireRefusal::Unconfigured => Refusal::Unconfigured,
+            ArchivedWireRefusal::Unconfigured => BallotRefusal::Unconfigured,
             ArchivedWireRefusal::TooFarBehind { trimmed } => {
-                Refusal::TooFarBehind { trimmed: slot("trimmed", *trimmed)? }
+                BallotRefusal::TooFarBehind { trimmed: slot("trimmed", *trimmed)? }
             }
         })
     }

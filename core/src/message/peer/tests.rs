@@ -12,8 +12,8 @@ use crate::digest::Digest;
 use crate::ids::{Ballot, GroupId, Slot};
 use crate::liveness::{Epoch, PairMessage, Peer};
 use crate::paxos::{
-    Az, Configuration, ConfigurationAt, EntryKind, MemberId, MemberNumber, Message, PromiseReport,
-    Refusal, Run,
+    Az, BallotRefusal, Configuration, ConfigurationAt, EntryKind, MemberId, MemberNumber, Message,
+    PromiseReport, Run,
 };
 use crate::routing::KeyRange;
 use crate::split::Lineage;
@@ -303,7 +303,7 @@ fn every_message_has_the_variant_number_of_the_wire() {
         Message::CanvassAnswer { ballot },
         Message::Prepare { ballot, last: slot, configuration_slot: slot },
         Message::Promise { ballot, report: Box::new(report) },
-        Message::Refused { ballot, promised: ballot, reason: Refusal::Promised },
+        Message::Refused { ballot, promised: ballot, reason: BallotRefusal::Promised },
         Message::Fetch { ballot, first, last: slot },
         Message::Fetched { ballot, first },
         Message::Accept { ballot, first, chosen: slot, trim: slot },
@@ -504,13 +504,13 @@ fn any_report() -> impl Strategy<Value = PromiseReport> {
     )
 }
 
-fn any_refusal() -> impl Strategy<Value = Refusal> {
+fn any_refusal() -> impl Strategy<Value = BallotRefusal> {
     prop_oneof![
-        Just(Refusal::Promised),
-        Just(Refusal::Supporting),
-        any_slot().prop_map(|slot| Refusal::NotAMember { slot }),
-        Just(Refusal::Unconfigured),
-        any_slot().prop_map(|trimmed| Refusal::TooFarBehind { trimmed }),
+        Just(BallotRefusal::Promised),
+        Just(BallotRefusal::Supporting),
+        any_slot().prop_map(|slot| BallotRefusal::NotAMember { slot }),
+        Just(BallotRefusal::Unconfigured),
+        any_slot().prop_map(|trimmed| BallotRefusal::TooFarBehind { trimmed }),
     ]
 }
 
@@ -674,7 +674,7 @@ fn what_no_correct_member_says_is_refused_by_name() {
     }
     // A round at the end of its field would leave no ballot above it.
     let promised = Ballot(u64::MAX - 1);
-    let refused = Message::Refused { ballot: good, promised, reason: Refusal::Promised };
+    let refused = Message::Refused { ballot: good, promised, reason: BallotRefusal::Promised };
     assert_eq!(name_of(&alone(refused)), "ballot");
 
     let far = Slot(SLOT_MAX + 1);

@@ -1,7 +1,7 @@
 //! Tests that a removed member gets its removal and the entries before it, and nothing more.
 
 use super::super::{
-    At, Az, Change, Effect, Handle, Input, MemberId, MemberNumber, Message, Refusal, Replica,
+    At, Az, BallotRefusal, Change, Effect, Handle, Input, MemberId, MemberNumber, Message, Replica,
     RoleName, Settings,
 };
 use super::resends::supported;
@@ -257,7 +257,7 @@ fn what_a_member_that_leaves_has_promised_takes_nobodys_lead() {
     let (mut lead, _) = Lead::without_third();
     let ballot = lead.leader.figures().promised;
     let promised = Ballot::of(9, MemberNumber(3));
-    for (reason, stays) in [(Refusal::Supporting, true), (Refusal::Promised, false)] {
+    for (reason, stays) in [(BallotRefusal::Supporting, true), (BallotRefusal::Promised, false)] {
         let refused = Message::Refused { ballot, promised, reason };
         lead.say(message(3, &refused, &[]));
         assert_eq!(lead.leader.figures().role, RoleName::Leading);

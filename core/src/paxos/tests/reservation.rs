@@ -6,7 +6,9 @@ use super::scenarios::{
 use super::sim::MILLI;
 use crate::ids::{Ballot, Slot};
 use crate::liveness::{Liveness, LivenessSettings, Peer};
-use crate::paxos::{Effect, Input, MemberId, MemberNumber, Message, Refusal, Replica, Settings};
+use crate::paxos::{
+    BallotRefusal, Effect, Input, MemberId, MemberNumber, Message, Replica, Settings,
+};
 use crate::time::Nanos;
 
 #[test]
@@ -65,7 +67,10 @@ fn a_reserved_ballot_that_a_restart_finds_in_the_log_was_promised_to_nobody() {
     let over = liveness.promises_from().0;
     // It may have told another of its support since the reservation.
     let effects = step(&mut member, &liveness, over - 1, message(2, &prepare(2, 2), &[]));
-    assert!(matches!(sent(&effects)[..], [Message::Refused { reason: Refusal::Supporting, .. }]));
+    assert!(matches!(
+        sent(&effects)[..],
+        [Message::Refused { reason: BallotRefusal::Supporting, .. }]
+    ));
     let effects = step(&mut member, &liveness, over, message(2, &prepare(2, 2), &[]));
     assert!(matches!(sent(&effects)[..], [Message::Promise { .. }]));
 }

@@ -2,9 +2,9 @@
 
 use super::super::{At, ballot::MemberNumber};
 use super::super::{
-    Az, Change, ChangeRefused, Configuration, ConfigurationAt, Effect, Handle, Input, MemberId,
-    MemberRole, Message, NotBegun, NotProposed, Offered, Payload, PersistId, Recovered, Refusal,
-    Replica, RoleName, Settings,
+    Az, BallotRefusal, Change, ChangeRefused, Configuration, ConfigurationAt, Effect, Handle,
+    Input, MemberId, MemberRole, Message, NotBegun, NotProposed, Offered, Payload, PersistId,
+    Recovered, Replica, RoleName, Settings,
 };
 use super::sim::{MILLI, Plan, Sim};
 use crate::ids::{Ballot, Slot};
@@ -129,7 +129,8 @@ fn a_lower_ballot_is_refused_by_name_and_changes_nothing() {
     let before = member.clone();
     for low in [prepare(4, 1), accept(4, 1, 1)] {
         let effects = step(&mut member, &liveness, 0, message(1, &low, &[]));
-        let [Message::Refused { promised, reason: Refusal::Promised, .. }] = sent(&effects)[..]
+        let [Message::Refused { promised, reason: BallotRefusal::Promised, .. }] =
+            sent(&effects)[..]
         else {
             panic!("{effects:?}");
         };
@@ -518,7 +519,7 @@ fn promises_another(member: &mut Replica, liveness: &Liveness, now: u64) -> Opti
     let refused = Message::Refused {
         ballot: Ballot::of(9, MemberNumber(2)),
         promised: Ballot::of(1, MemberNumber(1)),
-        reason: Refusal::Supporting,
+        reason: BallotRefusal::Supporting,
     };
     assert_eq!(sent(&effects), [&refused]);
     None

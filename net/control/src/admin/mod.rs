@@ -571,7 +571,7 @@ pub struct ShardLoad {
     /// ends at 1.024 µs, and each further bucket at twice the previous bound.
     pub answered: Vec<u64>,
     /// A latency histogram for each [stage](crate::metrics::Timings::labelled) of request processing, with the same
-    /// buckets as `answered`. Empty in responses from older releases.
+    /// buckets as `answered`.
     #[serde(default)]
     pub stages: std::collections::BTreeMap<String, Vec<u64>>,
     /// A latency histogram for each DynamoDB operation at the node's router, with the same buckets as `answered`. Only
@@ -579,8 +579,7 @@ pub struct ShardLoad {
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
     /// The total number of writes that the shard has refused under overload, for each kind of
-    /// [bottleneck](forebay_core::overload::Bottleneck), in the order of `Bottleneck::ALL`. Empty in responses from
-    /// older releases.
+    /// [bottleneck](forebay_core::overload::Bottleneck), in the order of `Bottleneck::ALL`.
     #[serde(default)]
     pub bottlenecks: Vec<u64>,
     /// The tables that had traffic at this shard during the last second, and the tables with a capacity limit. The
@@ -646,7 +645,7 @@ pub enum AdminAnswer {
     KeyInfos(Vec<KeyInfo>),
     /// The response to [`KeyCommand::Fetch`].
     Keys(KeyList),
-    /// The response to [`AdminCommand::Access`], and from cluster version 17 on to [`KeyCommand::Fetch`] with `after`.
+    /// The response to [`AdminCommand::Access`], and to [`KeyCommand::Fetch`] with `after`.
     Access(AccessAnswer),
     /// The response to [`AdminCommand::Archive`].
     Archive(Box<ArchiveState>),

@@ -384,7 +384,7 @@ fn a_node_is_struck_out_when_nobody_hears_it_and_it_holds_nothing() {
         false => Seen { missed_nanos: 0, stall: None, reaches: heard_by.get(), unreached: None },
     };
     let strike = |world: &World, place: u8| {
-        world.state.without_node(&known, &[place; 16], Some(0), true, see).map_err(|it| {
+        world.state.without_node(&known, &[place; 16], Some(0), see).map_err(|it| {
             let words = it.message;
             assert_eq!(it.is_temporary, words.contains("try again"), "{words}");
             assert!(words.contains(&format!("index {place}")), "{words}");

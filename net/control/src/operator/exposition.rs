@@ -18,7 +18,7 @@ use super::pages::{Family, Labelled, RoleSource};
 use super::server::ControlCounters;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::metrics::{Counter, LatencySum, ShardMetrics, ShardPhase};
-use crate::tls::{NodeTls, Refusal};
+use crate::tls::{NodeTls, TlsRefusal};
 
 /// The content type of `/metrics`.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -178,7 +178,7 @@ impl Scrape {
         let help = "TLS connections that were rejected or broke";
         let mut family =
             encoder.encode_descriptor("tls_refusals", help, None, MetricType::Counter)?;
-        for reason in Refusal::ALL {
+        for reason in TlsRefusal::ALL {
             let count: u64 = self.tls.iter().map(|tls| tls.refusals().get(*reason)).sum();
             family
                 .encode_family(&[("reason", reason.name())])?

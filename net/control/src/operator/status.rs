@@ -148,7 +148,6 @@ pub struct ShardStatus {
 
 /// A shard's numbers of connections, and of replies and reads that are waiting.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct QueueStatus {
     pub connections_open: u64,
     pub connections_paused: u64,
@@ -159,7 +158,6 @@ pub struct QueueStatus {
 
 /// A shard's WAL.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct LogStatus {
     pub durable_lsn: u64,
     pub next_lsn: u64,
@@ -174,7 +172,6 @@ pub struct LogStatus {
 
 /// A shard's page cache.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct CacheStatus {
     pub used_bytes: u64,
     pub capacity_bytes: u64,
@@ -185,7 +182,6 @@ pub struct CacheStatus {
 
 /// Statistics of a shard's overlay: the in-memory table (memtable) of writes that are not yet in the B-tree.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct OverlayStatus {
     pub active_bytes: u64,
     pub frozen_bytes: u64,
@@ -224,7 +220,6 @@ pub struct RecoveryStatus {
 
 /// The counters of a shard's io_uring and event loop.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct RingStatus {
     pub enters: u64,
     pub submissions: u64,
@@ -254,7 +249,6 @@ pub struct DamageStatus {
 
 /// Statistics of a shard's replicas (its members of Paxos groups), and of its links to other shards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct ReplicationStatus {
     pub members: u64,
     pub groups_led: u64,

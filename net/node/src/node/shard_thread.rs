@@ -363,7 +363,6 @@ fn open_shard(
             az: cluster.az,
             peer: ports.peer.clone(),
             clock: Clock(Arc::new(|| Nanos(boottime_nanos()))),
-            grows: cluster.peer.port() != 0,
             belongs_to: plan.directory.cluster().map(u128::to_be_bytes),
         }),
     };

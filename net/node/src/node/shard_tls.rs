@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use crate::lane::Receiver;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::shard::{Shard, Shown};
-use crate::tls::{Adopted, Arrival, Dial, Layer, NodeTls, Refusal, Role, Secured};
+use crate::tls::{Adopted, Arrival, Dial, Layer, NodeTls, Role, Secured, TlsRefusal};
 
 /// A connection that the ring is taking over.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl ShardTls {
     /// The ring could not take a connection over.
     pub(crate) fn refused(&mut self, shard: &mut Shard, token: u64, errno: i32, now: Nanos) {
         let adopting = self.adopting.remove(&token).expect("the ring returns each token once");
-        self.tls.refusals().count(Refusal::ShardFull, || format!("errno {errno}"));
+        self.tls.refusals().count(TlsRefusal::ShardFull, || format!("errno {errno}"));
         if let Some(token) = adopting.dialed {
             shard.connect_failed(token, errno, now);
         }
@@ -171,7 +171,7 @@ impl ShardTls {
         let refused = &replication.mesh.links.counters().refused;
         let wrong = refused[HelloRefusal::WrongCertificate.index()];
         for _ in self.wrong_nodes..wrong {
-            self.tls.refusals().count(Refusal::WrongNode, || {
+            self.tls.refusals().count(TlsRefusal::WrongNode, || {
                 format!("a peer's handshake at shard {} did not match its certificate", self.shard)
             });
         }

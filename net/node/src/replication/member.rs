@@ -14,8 +14,8 @@ use forebay_core::ids::{GroupId, IdMap, Slot};
 use forebay_core::liveness::{Liveness, PairEffect, Peer};
 use forebay_core::message::peer::{GroupMessage, Route};
 use forebay_core::paxos::{
-    At, Campaign, Effect, Input, MemberId, MemberRole, Message, NotProposed as Unready, Offered,
-    PersistId, Refusal, Replica,
+    At, BallotRefusal, Campaign, Effect, Input, MemberId, MemberRole, Message,
+    NotProposed as Unready, Offered, PersistId, Replica,
 };
 use forebay_core::retry::RetryRecord;
 use forebay_core::space::Claim;
@@ -729,7 +729,7 @@ impl Members {
                 });
             }
             Effect::Send { to, message, last } => {
-                if let Message::Refused { ballot, reason: Refusal::Promised, .. } = message {
+                if let Message::Refused { ballot, reason: BallotRefusal::Promised, .. } = message {
                     self.ignored.note_stale_ballot(member.group, to, ballot);
                 }
                 let is_checked =

@@ -96,9 +96,6 @@ pub struct ClusterContext {
     /// The shard's clock. A leader checks its lease when it serves a read, and uses this clock to check the lease again
     /// just before it sends the response.
     pub clock: Clock,
-    /// Whether more nodes may join the cluster. That requires stable addresses, so it is false if the node lets the
-    /// operating system choose its peer port.
-    pub grows: bool,
     /// The cluster id recorded in the data directory, if any.
     pub belongs_to: Option<[u8; 16]>,
 }

@@ -143,7 +143,6 @@ impl Node {
                 peer: vec![address(PEER_PORT, place)],
                 // Nothing stops the process in the middle of a turn.
                 clock: Clock(Arc::new(|| Nanos(0))),
-                grows: true,
                 belongs_to: None,
             }),
         };

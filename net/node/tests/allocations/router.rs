@@ -17,8 +17,10 @@ use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
-use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights, signed_request};
-use forebay_net::admin::{AdminAnswer, KeyList};
+use forebay_dynamodb::auth::{
+    AccessAnswer, AccessKey, AccessList, Change, Entry, Grants, KeyInfo, Rights, signed_request,
+};
+use forebay_net::admin::AdminAnswer;
 use forebay_net::frame::{self, Frame};
 use forebay_net::machine::{ConnId, Effects, Machine, SendBuf};
 use forebay_router::router::{DynamoDbConfig, Router, RouterContext};
@@ -115,14 +117,12 @@ impl Cluster {
                 frame::append(out, frame.correlation, &LookupReply { answers: answers.collect() });
             }
             Kind::Admin => {
-                let list = KeyList {
-                    revision: 1,
-                    age_millis: 0,
-                    keys: Some(vec![access_key()]),
-                    remaining: None,
-                    drives_encrypted: false,
-                };
-                let answer = serde_json::to_vec(&AdminAnswer::Keys(list)).expect("plain data");
+                let (mut list, entry) =
+                    (AccessList::default(), Entry::Key(access_key(), Grants::default()));
+                list.apply(Change { name: entry.name(), revision: 1, entry: Some(entry.into()) });
+                let answer =
+                    serde_json::to_vec(&AdminAnswer::Access(AccessAnswer::Page(list.page(0))))
+                        .expect("plain data");
                 frame::append(out, frame.correlation, &AdminReply { answer: &answer });
             }
             kind => panic!("{kind:?}"),

@@ -216,7 +216,6 @@ impl Cluster {
                 az,
                 peer: vec![address(PEER_PORT, place)],
                 clock: Clock(Arc::new(move || Nanos(turn_end_nanos.load(Ordering::Relaxed)))),
-                grows: true,
                 belongs_to: None,
             }),
         };

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::{Records, Refusal, Refusals, ShakeError};
+use super::{Records, Refusals, ShakeError, TlsRefusal};
 use crate::accept::{Seat, accept};
 use crate::lobby::PATIENCE_NANOS;
 use crate::machine::SendBuf;
@@ -34,7 +34,8 @@ pub(super) async fn accept_handshakes<F: Future<Output = ()> + Send + 'static>(
         let refusals = Arc::clone(&refusals);
         move |from: SocketAddr| refusals.count(refusal, || format!("from {from}"))
     };
-    let (evicted, late) = (counter(Refusal::TooManyHandshakes), counter(Refusal::HandshakeTimeout));
+    let (evicted, late) =
+        (counter(TlsRefusal::TooManyHandshakes), counter(TlsRefusal::HandshakeTimeout));
     let serve = move |stream, from, seat| {
         let (received, late) = (receive(stream, from, seat), late.clone());
         async move { timeout(HANDSHAKE_MAX, received).await.unwrap_or_else(|_| late(from)) }

@@ -35,7 +35,8 @@ use tracing::Instrument;
 use super::accepted::{Shaken, accept_handshakes, shake_accepted};
 use super::refusals::Log;
 use super::{
-    NodeTls, RecordError, Records, Refusal, Refusals, Role, ShakeError, TlsError, begins_tls, shake,
+    NodeTls, RecordError, Records, Refusals, Role, ShakeError, TlsError, TlsRefusal, begins_tls,
+    shake,
 };
 use crate::accept::Seat;
 use crate::frame;
@@ -347,7 +348,7 @@ impl Shared {
         let descriptor = match to_blocking(stream) {
             Ok(descriptor) => descriptor,
             Err(error) => {
-                refusals.count(Refusal::BrokenOff, || format!("{}: {error}", whom()));
+                refusals.count(TlsRefusal::BrokenOff, || format!("{}: {error}", whom()));
                 return false;
             }
         };
@@ -356,7 +357,7 @@ impl Shared {
         }
         let adopted = Adopted { descriptor, listener, dialed, secured };
         let sent = Mailbox::send(&self.mailboxes[shard], Arrival::Connection(Box::new(adopted)));
-        sent.inspect_err(|_| refusals.count(Refusal::ShardFull, whom)).is_ok()
+        sent.inspect_err(|_| refusals.count(TlsRefusal::ShardFull, whom)).is_ok()
     }
 }
 
@@ -402,7 +403,7 @@ pub(super) async fn reject(
         ShakeError::Records(error) => refusals.count(error.refusal(), words),
         // A port probe, such as a health check.
         ShakeError::Left { silently: true } => return,
-        ShakeError::Left { .. } | ShakeError::Io(_) => refusals.count(Refusal::BrokenOff, words),
+        ShakeError::Left { .. } | ShakeError::Io(_) => refusals.count(TlsRefusal::BrokenOff, words),
     }
     // A close with unread bytes would send a reset, which can destroy the reason before the other side has read it.
     let linger = async {

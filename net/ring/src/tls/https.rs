@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::accepted::{accept_handshakes, shake_accepted};
 use super::handshaker::{Handshaker, Secured, log, reject};
 use super::shared_port::Threads;
-use super::{Refusal, Refusals, Role, RoleTls, TlsError};
+use super::{Refusals, Role, RoleTls, TlsError, TlsRefusal};
 use crate::accept::Seat;
 use crate::lane::Waker;
 
@@ -135,7 +135,7 @@ impl Https {
         // The seat stays taken, so that further connections wait in the listen queue while the threads are busy.
         seat.serve();
         if threads.hand_over(stream, Some(secured)).await.is_err() {
-            self.refusals.count(Refusal::BrokenOff, whom);
+            self.refusals.count(TlsRefusal::BrokenOff, whom);
         }
     }
 }

@@ -51,7 +51,7 @@ mod tests;
 mod trust;
 
 pub use forebay_wire::tls::{
-    ClientTls, NEEDS_GRANT, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream,
+    ClientTls, NEEDS_GRANT, REGION_PREFIX, Role, TlsError, TlsFiles, TlsRefusal, TlsStream,
     certificates_in, describe, full_name, hosts, is_older, validities,
 };
 pub use https::{HTTPS_HANDSHAKES_MAX, HTTPS_MEMORY_BYTES, HttpsFiles};

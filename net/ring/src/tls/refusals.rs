@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use super::Refusal;
+use super::TlsRefusal;
 use crate::rejections;
 
-const COUNT: usize = Refusal::ALL.len();
+const COUNT: usize = TlsRefusal::ALL.len();
 
 /// All refusals of a node. Counters and a rate-limited log of TLS failures.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ pub struct Refusals {
 
 impl Refusals {
     /// One more; `detail` says who and what.
-    pub fn count(&self, refusal: Refusal, detail: impl FnOnce() -> String) {
+    pub fn count(&self, refusal: TlsRefusal, detail: impl FnOnce() -> String) {
         self.counts[refusal as usize].fetch_add(1, Relaxed);
         if let Ok(mut last) = self.last.try_lock() {
             last[refusal as usize] = Some(detail());
@@ -46,7 +46,7 @@ impl Refusals {
 
     /// How often it was refused for this reason.
     #[must_use]
-    pub fn get(&self, refusal: Refusal) -> u64 {
+    pub fn get(&self, refusal: TlsRefusal) -> u64 {
         self.counts[refusal as usize].load(Relaxed)
     }
 }
@@ -54,14 +54,14 @@ impl Refusals {
 /// What the log has said so far.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
-    said: rejections::Log<Refusal>,
+    said: rejections::Log<TlsRefusal>,
 }
 
 impl Log {
     /// The lines that are due.
     pub(crate) fn due(&mut self, refusals: &Refusals, now: Instant) -> Vec<String> {
         let mut lines = Vec::new();
-        for &refusal in Refusal::ALL {
+        for &refusal in TlsRefusal::ALL {
             let words = || {
                 let last = refusals.last.lock();
                 let mut last = last.unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -84,16 +84,16 @@ mod tests {
     fn each_name_is_logged_once_an_interval_with_its_count() {
         let (refusals, mut log, start) = (Refusals::default(), Log::default(), Instant::now());
         assert!(log.due(&refusals, start).is_empty());
-        refusals.count(Refusal::Expired, || "from a".to_owned());
+        refusals.count(TlsRefusal::Expired, || "from a".to_owned());
         assert_eq!(log.due(&refusals, start), ["TLS: expired: from a"]);
         for from in ["b", "c"] {
-            refusals.count(Refusal::Expired, || format!("from {from}"));
+            refusals.count(TlsRefusal::Expired, || format!("from {from}"));
         }
-        refusals.count(Refusal::NotTls, || "from d".to_owned());
+        refusals.count(TlsRefusal::NotTls, || "from d".to_owned());
         let soon = start + LOG_INTERVAL / 2;
         assert_eq!(log.due(&refusals, soon), ["TLS: not_tls: from d"]);
         let later = start + LOG_INTERVAL;
         assert_eq!(log.due(&refusals, later), ["TLS: expired, 2 times; the last: from c"]);
-        assert_eq!(refusals.get(Refusal::Expired), 3);
+        assert_eq!(refusals.get(TlsRefusal::Expired), 3);
     }
 }

@@ -26,7 +26,7 @@ use super::handshaker::{
     Secured,
 };
 use super::layer::Layer;
-use super::{NodeTls, Refusal, Refusals, Role, TlsError};
+use super::{NodeTls, Refusals, Role, TlsError, TlsRefusal};
 use crate::lane::{Receiver, Waker};
 use crate::machine::{ANONYMOUS, CloseReason, ConnId, Effects, Machine, SendBuf, Sender};
 use crate::ring::{RingConfig, RingError, listen};
@@ -133,7 +133,7 @@ impl RoleTls {
                     let Adopted { descriptor, listener, dialed, secured } = *adopted;
                     if let Some(Secured { role: None, name, .. }) = &secured {
                         let words = || format!("the region {name} may connect only to nodes");
-                        self.refusals.count(Refusal::WrongRole, words);
+                        self.refusals.count(TlsRefusal::WrongRole, words);
                         continue;
                     }
                     self.next_token += 1;
@@ -229,7 +229,7 @@ impl<M: Machine> Machine for WithTls<M> {
         if let Some(role_tls) = &mut self.role_tls
             && let Some(adopting) = token.and_then(|token| role_tls.adopting.remove(&token))
         {
-            role_tls.refusals.count(Refusal::ShardFull, || format!("errno {errno}"));
+            role_tls.refusals.count(TlsRefusal::ShardFull, || format!("errno {errno}"));
             token = adopting.dialed;
         }
         if let Some(token) = token {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::UnixTime;
 
-use super::{NodeTls, Records, Refusal};
+use super::{NodeTls, Records, TlsRefusal};
 
 /// Verdicts that are remembered.
 const VERDICTS_MAX: usize = 4096;
@@ -49,7 +49,7 @@ impl Trust {
             tls.loaded().verifier.verify_client_cert(own, intermediates, UnixTime::now()).is_ok()
         });
         if !is_trusted {
-            tls.refusals().count(Refusal::UnknownAuthority, || {
+            tls.refusals().count(TlsRefusal::UnknownAuthority, || {
                 "an open connection was closed: its certificate is not valid under the new CA file".to_owned()
             });
         }

@@ -12,8 +12,6 @@ pub(super) struct Exchange {
     page: u16,
     /// Of the pages before it.
     reports: Vec<Report>,
-    /// The shard runs a release without pages, and needs all its grants at once.
-    is_unpaged: bool,
 }
 
 impl Exchange {
@@ -24,14 +22,12 @@ impl Exchange {
     /// The entries of the next request.
     pub(super) fn request(&self, grants: &[Grant]) -> Vec<GrantEntry> {
         let page = grants.chunks(PAGE_ENTRIES).nth(self.page.into()).unwrap_or_default();
-        let grants = if self.is_unpaged { grants } else { page };
-        grants.iter().map(Into::into).chain([GrantEntry::page(self.page)]).collect()
+        page.iter().map(Into::into).chain([GrantEntry::page(self.page)]).collect()
     }
 
     /// Takes a reply's entries. Returns all reports after the last page.
     pub(super) fn reply(&mut self, mut reports: Vec<Report>) -> Option<Vec<Report>> {
         let has_more = reports.pop_if(|it| it.table == 0).is_some();
-        self.is_unpaged = reports.len() > PAGE_ENTRIES;
         self.reports.append(&mut reports);
         self.page = if has_more { self.page.wrapping_add(1) } else { 0 };
         (self.page == 0).then(|| std::mem::take(&mut self.reports))
@@ -49,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_add_up_to_the_lists_that_a_released_shard_exchanges() {
+    fn pages_add_up_to_all_grants_and_reports() {
         let (mut shard, now) = (Admission::new(Caps::default(), Nanos(0)), Nanos(0));
         let capacity = Capacity::Provisioned { read_units: 5, write_units: 5 };
         (1..=1_300).for_each(|id| shard.set_capacity(TableId(id), capacity, [(1, 1); 2], now));
@@ -73,7 +69,5 @@ mod tests {
             assert_eq!(exchange.reply(reports), (page == 2).then(|| all.clone()));
         }
         assert_eq!(received, granted);
-        assert_eq!(exchange.reply(all.clone()), Some(all));
-        assert_eq!(exchange.request(&granted).len(), granted.len() + 1);
     }
 }

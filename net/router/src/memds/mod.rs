@@ -56,6 +56,7 @@ use forebay_core::message::{
 };
 use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::AccessAnswer;
 use forebay_wire::guard::{self, SharedGuard};
 use forebay_wire::tls::Role;
 
@@ -357,7 +358,7 @@ impl Memds {
                 let page = known.directory.describe(table.as_deref(), behind.as_deref());
                 AdminAnswer::Routes(RoutesPage { complete: Some(known.is_complete), ..page })
             }
-            Ok(AdminCommand::Keys(KeyCommand::Fetch { revision, after })) => {
+            Ok(AdminCommand::Keys(KeyCommand::Fetch { after: Some(after), .. })) => {
                 if self.clients.kept(conn).is_none_or(|client| client.denies_secrets) {
                     return Err((ErrorCode::AccessDenied, SECRETS_DENIED));
                 }
@@ -371,9 +372,9 @@ impl Memds {
                     .read()
                     .keys
                     .as_ref()
-                    .and_then(|it| it.respond(revision, after, self.now));
+                    .and_then(|it| it.follower.page(after, self.now));
                 let not_yet = || AdminAnswer::Refused("no access keys have arrived yet".to_owned());
-                list.unwrap_or_else(not_yet)
+                list.map_or_else(not_yet, |it| AdminAnswer::Access(AccessAnswer::Page(it)))
             }
             _ => return Err((ErrorCode::UnknownKind, WHAT_IT_IS)),
         };

@@ -26,7 +26,7 @@ use rkyv::rancor::Failure;
 
 use super::forward::Reply;
 use super::keys::message;
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::Search;
 use super::routes::Route;
 use crate::frame::{FrameSerializer, archive};
@@ -65,7 +65,7 @@ pub(super) struct Batch {
     pub(super) left: usize,
     pub(super) consumed: Units,
     lag: Lag,
-    refusal: Option<Refusal>,
+    refusal: Option<RouterRefusal>,
 }
 
 /// Links a part to its batch.
@@ -136,17 +136,17 @@ impl Batch {
         };
         if read.is_none() {
             let words = "the router cannot decode a shard's response to a part of the batch";
-            self.fail(numbers, &Refusal::constant(ErrorCode::ShardFailed, words));
+            self.fail(numbers, &RouterRefusal::constant(ErrorCode::ShardFailed, words));
         }
     }
 
     /// Merges a part's error.
-    pub(super) fn refused(&mut self, numbers: &[u16], refusal: &Refusal) {
+    pub(super) fn refused(&mut self, numbers: &[u16], refusal: &RouterRefusal) {
         self.left -= 1;
         self.fail(numbers, refusal);
     }
 
-    fn fail(&mut self, numbers: &[u16], refusal: &Refusal) {
+    fn fail(&mut self, numbers: &[u16], refusal: &RouterRefusal) {
         for number in numbers {
             self.outcomes[usize::from(*number)] = Outcome::Written(refusal.code as u16);
         }
@@ -187,7 +187,7 @@ impl Batch {
         &mut self,
         reads: bool,
         is_eventual: bool,
-    ) -> Result<(Kind, SendBuf), Refusal> {
+    ) -> Result<(Kind, SendBuf), RouterRefusal> {
         if !reads {
             let code = |outcome: &Outcome| match outcome {
                 Outcome::Written(code) => *code,
@@ -228,7 +228,7 @@ pub(super) fn part_of(
     is_eventual: bool,
     payload: &[u8],
     numbers: &[u16],
-) -> Result<SendBuf, Refusal> {
+) -> Result<SendBuf, RouterRefusal> {
     if kind == Kind::BatchWrite {
         let batch = message::<ArchivedBatchWriteRequest<'_>>(payload)?;
         let operation = |number: &u16| {
@@ -251,13 +251,13 @@ pub(super) fn part_of(
 fn some_keys<'a>(
     batch: &'a ArchivedBatchGetRequest<'a>,
     numbers: &[u16],
-) -> Result<BatchGetRequest<'a>, Refusal> {
+) -> Result<BatchGetRequest<'a>, RouterRefusal> {
     let projection: Option<Projection> = match batch.projection.as_ref() {
         None => None,
         Some(projection) => {
             projection.check()?;
             let read = rkyv::deserialize::<Projection, Failure>(projection);
-            Some(read.map_err(|_| Refusal::malformed())?)
+            Some(read.map_err(|_| RouterRefusal::malformed())?)
         }
     };
     Ok(BatchGetRequest {

@@ -17,7 +17,7 @@ use forebay_wire::availability::Outcome;
 use super::Router;
 use super::batch::{self, Part};
 use super::lookups::BEAT_NANOS;
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::{Caller, Origin, Stage};
 use super::retry;
 use super::routes::Route;
@@ -105,11 +105,11 @@ impl<'a> Reply<'a> {
     }
 
     /// Decodes the reply as an error. None for any other reply, or if this binary cannot decode it.
-    fn refusal(&self) -> Option<Refusal> {
+    fn refusal(&self) -> Option<RouterRefusal> {
         let error = self.error()?;
         let (code, micros) =
             (ErrorCode::from_wire(error.code.to_native())?, error.retry_after_micros.to_native());
-        Some(Refusal::told(
+        Some(RouterRefusal::told(
             code,
             error.message.get(),
             micros,
@@ -120,7 +120,7 @@ impl<'a> Reply<'a> {
 
 /// Decodes a shard's response as an error or a redirect to the leader. None for a regular reply, and for an error that
 /// this binary cannot decode.
-fn rejection(frame: &Frame<'_>, reached: IpAddr) -> Option<routing::Refusal<SocketAddr>> {
+fn rejection(frame: &Frame<'_>, reached: IpAddr) -> Option<routing::NodeRefusal<SocketAddr>> {
     let (code, micros, leader) = if frame.kind == Kind::NotLeaderReply as u16 {
         let reply = frame.message::<ArchivedNotLeaderReply>()?;
         (ErrorCode::NotLeader, reply.retry_after_micros.to_native(), reply.leader(reached))
@@ -131,7 +131,7 @@ fn rejection(frame: &Frame<'_>, reached: IpAddr) -> Option<routing::Refusal<Sock
         return None;
     };
     let retry_after_nanos = (micros > 0).then(|| micros.saturating_mul(Nanos::PER_MICRO));
-    Some(routing::Refusal { code, retry_after_nanos, leader })
+    Some(routing::NodeRefusal { code, retry_after_nanos, leader })
 }
 
 /// Whether the frame is a shard's notice that it has shut down. A shard sends that notice after it has responded to
@@ -172,7 +172,7 @@ impl Router {
             return true;
         }
         let refusal = Keys::of(request).and_then(|keys| match request.caller.writes_item() {
-            true if is_crowded => Some(Refusal::shed().retry_after(super::LOOK_NANOS)),
+            true if is_crowded => Some(RouterRefusal::shed().retry_after(super::LOOK_NANOS)),
             _ => self.throttles.admit(keys).err(),
         });
         let Some(refusal) = refusal else { return true };
@@ -297,7 +297,7 @@ impl Router {
                     }
                     None => {
                         let words = "the router's send queue to this key's shard is full";
-                        let refusal = Refusal::constant(ErrorCode::Overloaded, words);
+                        let refusal = RouterRefusal::constant(ErrorCode::Overloaded, words);
                         self.refuse(slot, &refusal.retry_after(10 * Nanos::PER_MILLI));
                     }
                 }
@@ -311,7 +311,8 @@ impl Router {
             Reason::Unknown if self.look_up_lost(slot) => return,
             Reason::Unknown => {
                 let words = "the shard that received this write disconnected or timed out; the write's outcome is not known";
-                return self.refuse(slot, &Refusal::constant(ErrorCode::LeadershipLost, words));
+                return self
+                    .refuse(slot, &RouterRefusal::constant(ErrorCode::LeadershipLost, words));
             }
             Reason::Lost => {
                 "the shards that received this read disconnected; a new leader may be elected soon"
@@ -325,7 +326,7 @@ impl Router {
                 "the router did not find the leader for this key in time"
             }
         };
-        let refusal = Refusal::new(ErrorCode::NotLeader, words.to_owned());
+        let refusal = RouterRefusal::new(ErrorCode::NotLeader, words.to_owned());
         self.refuse(slot, &refusal.retry_after(NO_LEADER_NANOS));
     }
 
@@ -350,7 +351,7 @@ impl Router {
             Stage::Presence => self.present(slot),
             Stage::Table | Stage::Route => {
                 let words = "the route lookup on MemDS timed out";
-                self.refuse(slot, &Refusal::constant(ErrorCode::Overloaded, words));
+                self.refuse(slot, &RouterRefusal::constant(ErrorCode::Overloaded, words));
             }
             Stage::Parts | Stage::Free => {}
         }
@@ -384,7 +385,7 @@ impl Router {
             envelope,
         };
         // An error that this binary cannot decode is passed on, because the client may understand it.
-        let Some(routing::Refusal { code, retry_after_nanos, leader }) =
+        let Some(routing::NodeRefusal { code, retry_after_nanos, leader }) =
             rejection(frame, self.upstreams.address(at).ip())
         else {
             self.decide(slot, |attempt, known| attempt.answered(&at, known));
@@ -406,7 +407,7 @@ impl Router {
             return;
         }
         let leader = leader.and_then(|leader| self.upstreams.shard(leader));
-        let event = Event::Refused(routing::Refusal { code, retry_after_nanos, leader });
+        let event = Event::Refused(routing::NodeRefusal { code, retry_after_nanos, leader });
         let (now, random) = (self.now, self.random());
         let step =
             self.decide(slot, |attempt, known| attempt.failed(at, event, now, random, known));
@@ -514,7 +515,7 @@ impl Router {
             };
             let Some(own) = self.requests.begin(caller, &payload, deadline) else {
                 let words = "the router has too many requests in flight";
-                self.part_refused(&part, &Refusal::constant(ErrorCode::Overloaded, words));
+                self.part_refused(&part, &RouterRefusal::constant(ErrorCode::Overloaded, words));
                 continue;
             };
             let request = self.requests.at(own);
@@ -526,7 +527,7 @@ impl Router {
         }
     }
 
-    fn part_refused(&mut self, part: &Part, refusal: &Refusal) {
+    fn part_refused(&mut self, part: &Part, refusal: &RouterRefusal) {
         let Some(request) = self.requests.get(part.slot, part.ticket) else { return };
         let batch = request.batch.as_mut().expect("it has parts");
         batch.refused(&part.numbers, refusal);
@@ -538,7 +539,7 @@ impl Router {
             // If the router cannot decode the shard's error, it reports `ShardFailed`, which tells the client that a
             // write's outcome is unknown.
             let unread = || {
-                Refusal::constant(
+                RouterRefusal::constant(
                     ErrorCode::ShardFailed,
                     "a shard returned an error that this router does not \
                     know",
@@ -598,7 +599,7 @@ impl Router {
         };
         if reads && !has_room {
             let words = "the router's memory for unsent responses is full, because clients are not reading them";
-            let refusal = Refusal::constant(ErrorCode::Overloaded, words);
+            let refusal = RouterRefusal::constant(ErrorCode::Overloaded, words);
             return self.refuse(slot, &refusal.retry_after(100 * Nanos::PER_MILLI));
         }
         self.answered(slot, reply);
@@ -653,7 +654,7 @@ impl Router {
     }
 
     /// Completes a request with an error.
-    pub(super) fn refuse(&mut self, slot: u32, refusal: &Refusal) {
+    pub(super) fn refuse(&mut self, slot: u32, refusal: &RouterRefusal) {
         if self.is_undecided(slot, refusal.code) {
             return self.refuse_undecided(slot);
         }
@@ -666,7 +667,7 @@ impl Router {
         }
     }
 
-    pub(super) fn deliver_refusal(&mut self, caller: &Caller, refusal: &Refusal) {
+    pub(super) fn deliver_refusal(&mut self, caller: &Caller, refusal: &RouterRefusal) {
         let (payload, envelope) =
             (batch::payload_of(&refusal.reply()), &Envelope::of_error(refusal.detail.borrowed()));
         self.deliver(caller, &Reply { envelope, ..Reply::plain(Kind::ErrorReply, &payload) });

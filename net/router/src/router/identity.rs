@@ -6,7 +6,7 @@ use forebay_wire::guard::{self, SharedGuard};
 
 use super::Router;
 use super::names::Names;
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::Stage;
 use super::routes::Routes;
 use super::upstreams::At;
@@ -14,9 +14,9 @@ use crate::frame::Frame;
 use crate::role::{Change, Watch};
 
 /// For a request that began in the former cluster. After this code, no client repeats a write by itself.
-pub(super) fn replaced() -> Refusal {
+pub(super) fn replaced() -> RouterRefusal {
     let words = "the cluster was replaced during this request; a write's outcome is not known";
-    Refusal::constant(ErrorCode::LeadershipLost, words)
+    RouterRefusal::constant(ErrorCode::LeadershipLost, words)
 }
 
 impl Router {

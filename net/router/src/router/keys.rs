@@ -24,7 +24,7 @@ use rkyv::api::high::HighValidator;
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::routes::Routes;
 
 /// One turn validates about so many bytes of a batch (**Rule (bounded turns)**).
@@ -52,19 +52,19 @@ pub(super) enum Keys {
     Unfinished,
 }
 
-pub(super) fn message<T>(payload: &[u8]) -> Result<&T, Refusal>
+pub(super) fn message<T>(payload: &[u8]) -> Result<&T, RouterRefusal>
 where
     T: Portable + for<'c> CheckBytes<HighValidator<'c, Failure>>,
 {
-    rkyv::access::<T, Failure>(payload).map_err(|_| Refusal::malformed())
+    rkyv::access::<T, Failure>(payload).map_err(|_| RouterRefusal::malformed())
 }
 
 fn about(
     table: u64,
     needs_leader: bool,
     known: &Routes,
-    keys: impl FnOnce(&TableRecord) -> Result<Keys, Refusal>,
-) -> Result<Subject, Refusal> {
+    keys: impl FnOnce(&TableRecord) -> Result<Keys, RouterRefusal>,
+) -> Result<Subject, RouterRefusal> {
     let keys = known.table(table).map_or(Ok(Keys::Unknown), |table| keys(table))?;
     Ok(Subject { table, needs_leader, keys })
 }
@@ -77,7 +77,7 @@ pub(super) fn read(
     known: &Routes,
     key: &mut KeyBuf,
     validated: &mut Vec<KeyBuf>,
-) -> Result<Subject, Refusal> {
+) -> Result<Subject, RouterRefusal> {
     match kind {
         Kind::Put => {
             let put = message::<ArchivedPutRequest<'_>>(payload)?;
@@ -136,7 +136,7 @@ pub(super) fn read(
                 || request.table == 0
                 || request.key.len() > ENCODED_KEY_BYTES_MAX
             {
-                return Err(Refusal::constant(
+                return Err(RouterRefusal::constant(
                     ErrorCode::InvalidRequest,
                     "the step has no valid address",
                 ));
@@ -153,13 +153,13 @@ pub(super) fn read(
     }
 }
 
-fn of_item(table: &TableRecord, item: &[u8], key: &mut KeyBuf) -> Result<Keys, Refusal> {
+fn of_item(table: &TableRecord, item: &[u8], key: &mut KeyBuf) -> Result<Keys, RouterRefusal> {
     let item = ItemRef::validate_new(item)?;
     table.schema.extract_from_item(&table.hash_seed, item, key)?;
     Ok(Keys::One)
 }
 
-fn of_key(table: &TableRecord, attributes: &[u8], key: &mut KeyBuf) -> Result<Keys, Refusal> {
+fn of_key(table: &TableRecord, attributes: &[u8], key: &mut KeyBuf) -> Result<Keys, RouterRefusal> {
     let attributes = ItemRef::validate(attributes)?;
     table.schema.extract_from_key(&table.hash_seed, attributes, key)?;
     Ok(Keys::One)
@@ -169,7 +169,7 @@ fn of_query(
     table: &TableRecord,
     query: &ArchivedQueryRequest<'_>,
     key: &mut KeyBuf,
-) -> Result<Keys, Refusal> {
+) -> Result<Keys, RouterRefusal> {
     key.set_partition(&table.hash_seed, &query.partition_key)?;
     let resume = query.resume.as_ref().map(|key| key.get());
     let resume = resume.filter(|resume| resume.starts_with(key.as_bytes()));
@@ -194,7 +194,7 @@ fn of_query(
     Ok(Keys::One)
 }
 
-fn of_scan(scan: &ArchivedScanRequest<'_>, key: &mut KeyBuf) -> Result<Keys, Refusal> {
+fn of_scan(scan: &ArchivedScanRequest<'_>, key: &mut KeyBuf) -> Result<Keys, RouterRefusal> {
     match scan.resume.as_ref().map(|key| KeyRef::validate(key.get())) {
         Some(Ok(resume)) => {
             key.set_encoded(resume.as_bytes());
@@ -206,11 +206,14 @@ fn of_scan(scan: &ArchivedScanRequest<'_>, key: &mut KeyBuf) -> Result<Keys, Ref
     Ok(Keys::One)
 }
 
-fn of_gets(table: &TableRecord, batch: &ArchivedBatchGetRequest<'_>) -> Result<Keys, Refusal> {
+fn of_gets(
+    table: &TableRecord,
+    batch: &ArchivedBatchGetRequest<'_>,
+) -> Result<Keys, RouterRefusal> {
     let found = batch.keys.len();
     if found == 0 || found > BATCH_GET_ITEMS_MAX {
         let words = format!("the batch has {found} keys; it must have 1 to {BATCH_GET_ITEMS_MAX}");
-        return Err(Refusal::new(ErrorCode::InvalidRequest, words));
+        return Err(RouterRefusal::new(ErrorCode::InvalidRequest, words));
     }
     let mut keys = Vec::with_capacity(found);
     for attributes in batch.keys.iter() {
@@ -226,12 +229,12 @@ fn of_writes(
     table: &TableRecord,
     batch: &ArchivedBatchWriteRequest<'_>,
     keys: &mut Vec<KeyBuf>,
-) -> Result<Keys, Refusal> {
+) -> Result<Keys, RouterRefusal> {
     let found = batch.operations.len();
     if found == 0 || found > BATCH_WRITE_ITEMS_MAX {
         let words =
             format!("the batch has {found} writes; it must have 1 to {BATCH_WRITE_ITEMS_MAX}");
-        return Err(Refusal::new(ErrorCode::InvalidRequest, words));
+        return Err(RouterRefusal::new(ErrorCode::InvalidRequest, words));
     }
     let mut bytes = 0;
     keys.reserve(found - keys.len());
@@ -247,7 +250,7 @@ fn of_writes(
         };
         if keys.contains(&key) {
             let words = "two writes of one batch have the same key";
-            return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
+            return Err(RouterRefusal::constant(ErrorCode::InvalidRequest, words));
         }
         keys.push(key);
     }

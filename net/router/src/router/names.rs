@@ -13,7 +13,7 @@ use forebay_dynamodb::Completion;
 use super::Router;
 use super::keys::message;
 use super::lookups::{Asked, What};
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::{Caller, Stage};
 
 /// A full cache is emptied.
@@ -132,7 +132,7 @@ impl Router {
         if table.status == TableStatus::Deleting && table.name != HOME_TABLE {
             self.refuse(
                 asked.slot,
-                &Refusal::constant(ErrorCode::UnknownTable, "the table is being deleted"),
+                &RouterRefusal::constant(ErrorCode::UnknownTable, "the table is being deleted"),
             );
             return true;
         }

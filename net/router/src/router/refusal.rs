@@ -14,16 +14,16 @@ const MESSAGE_BYTES_MAX: usize = 512;
 
 /// A named error with its words for a person. Where a shard would say the same, the words are the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct RouterRefusal {
     pub(super) code: ErrorCode,
     pub(super) detail: ErrorDetail,
     message: Cow<'static, str>,
     retry_after_micros: u64,
 }
 
-impl Refusal {
-    pub(super) fn constant(code: ErrorCode, message: &'static str) -> Refusal {
-        Refusal {
+impl RouterRefusal {
+    pub(super) fn constant(code: ErrorCode, message: &'static str) -> RouterRefusal {
+        RouterRefusal {
             code,
             detail: ErrorDetail::default(),
             message: Cow::Borrowed(message),
@@ -31,10 +31,10 @@ impl Refusal {
         }
     }
 
-    pub(super) fn new(code: ErrorCode, mut message: String) -> Refusal {
+    pub(super) fn new(code: ErrorCode, mut message: String) -> RouterRefusal {
         // Words may quote the request; a reply is never larger for that.
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Refusal {
+        RouterRefusal {
             code,
             detail: ErrorDetail::default(),
             message: Cow::Owned(message),
@@ -43,7 +43,7 @@ impl Refusal {
     }
 
     /// Worth trying again after `nanos`.
-    pub(super) fn retry_after(mut self, nanos: u64) -> Refusal {
+    pub(super) fn retry_after(mut self, nanos: u64) -> RouterRefusal {
         self.retry_after_micros = nanos / Nanos::PER_MICRO;
         self
     }
@@ -54,25 +54,25 @@ impl Refusal {
         message: &str,
         retry_after_micros: u64,
         detail: ErrorDetail<&str>,
-    ) -> Refusal {
-        Refusal {
+    ) -> RouterRefusal {
+        RouterRefusal {
             retry_after_micros,
             detail: detail.owned(),
-            ..Refusal::new(code, message.to_owned())
+            ..RouterRefusal::new(code, message.to_owned())
         }
     }
 
-    pub(super) fn malformed() -> Refusal {
-        Refusal {
+    pub(super) fn malformed() -> RouterRefusal {
+        RouterRefusal {
             detail: ErrorCause::Undecodable.into(),
-            ..Refusal::constant(ErrorCode::MalformedMessage, UNDECODABLE)
+            ..RouterRefusal::constant(ErrorCode::MalformedMessage, UNDECODABLE)
         }
     }
 
-    pub(super) fn shed() -> Refusal {
-        Refusal {
+    pub(super) fn shed() -> RouterRefusal {
+        RouterRefusal {
             detail: ErrorDetail::SHED,
-            ..Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
+            ..RouterRefusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
         }
     }
 
@@ -86,23 +86,23 @@ impl Refusal {
     }
 }
 
-impl From<ItemError> for Refusal {
-    fn from(error: ItemError) -> Refusal {
-        Refusal::new(ErrorCode::from(&error), error.to_string())
+impl From<ItemError> for RouterRefusal {
+    fn from(error: ItemError) -> RouterRefusal {
+        RouterRefusal::new(ErrorCode::from(&error), error.to_string())
     }
 }
 
-impl From<KeyError> for Refusal {
-    fn from(error: KeyError) -> Refusal {
-        Refusal::new(ErrorCode::InvalidKey, error.to_string())
+impl From<KeyError> for RouterRefusal {
+    fn from(error: KeyError) -> RouterRefusal {
+        RouterRefusal::new(ErrorCode::InvalidKey, error.to_string())
     }
 }
 
-impl From<ExpressionError> for Refusal {
-    fn from(error: ExpressionError) -> Refusal {
-        Refusal {
+impl From<ExpressionError> for RouterRefusal {
+    fn from(error: ExpressionError) -> RouterRefusal {
+        RouterRefusal {
             detail: ErrorCause::from(&error).into(),
-            ..Refusal::new(ErrorCode::InvalidExpression, error.to_string())
+            ..RouterRefusal::new(ErrorCode::InvalidExpression, error.to_string())
         }
     }
 }

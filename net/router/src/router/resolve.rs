@@ -17,7 +17,7 @@ use super::http::health;
 use super::keys::{self, Keys};
 use super::lookups::{Asked, What};
 use super::names::Names;
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::{Caller, Origin, Search, Stage};
 use super::routes::Route;
 use super::unrouted::{NO_ROUTE_NANOS, no_route_yet};
@@ -69,7 +69,7 @@ impl Router {
         caller: Caller,
         frame: &Frame<'_>,
         envelope: &Envelope<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RouterRefusal> {
         let kind = match caller.kind {
             // `Feed`, `Restore`, `Change` and `Grants` requests need an operator's rights. The router rejects them,
             // because it would forward them under its own certificate, which would give any client those rights.
@@ -80,22 +80,22 @@ impl Router {
             | Kind::Change
             | Kind::Grants => {
                 let words = format!("a router does not serve message kind {}", frame.kind);
-                return Err(Refusal::new(ErrorCode::UnknownKind, words));
+                return Err(RouterRefusal::new(ErrorCode::UnknownKind, words));
             }
             Kind::Admin => {
                 let words =
                     "this is a router, which does not serve admin commands; send them to a node";
-                return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
+                return Err(RouterRefusal::constant(ErrorCode::InvalidRequest, words));
             }
             kind => kind,
         };
         let has_routers_fields = envelope.stamp.is_some() || envelope.tag.is_some();
         if !kind.has_layout(caller.version) || !envelope.suits(kind) || has_routers_fields {
             let words = kind.unsupported(caller.version, "router");
-            return Err(Refusal::new(ErrorCode::UnsupportedVersion, words));
+            return Err(RouterRefusal::new(ErrorCode::UnsupportedVersion, words));
         }
         if self.stop_by.is_some() {
-            return Err(Refusal::constant(ErrorCode::ShuttingDown, "the router is stopping"));
+            return Err(RouterRefusal::constant(ErrorCode::ShuttingDown, "the router is stopping"));
         }
         if kind == Kind::DescribeNode {
             let description = self.description();
@@ -108,7 +108,7 @@ impl Router {
             && kind != Kind::Transact
             && self.senders.is_application(caller.conn)
         {
-            let refusal = Refusal::constant(ErrorCode::Overloaded, super::contact::CUT_OFF);
+            let refusal = RouterRefusal::constant(ErrorCode::Overloaded, super::contact::CUT_OFF);
             return Err(refusal.retry_after(Nanos::PER_SECOND));
         }
         self.submit(caller, frame.payload);
@@ -123,8 +123,10 @@ impl Router {
         if payload.len() + envelope_bytes > PAYLOAD_BYTES_MAX {
             let words =
                 "the request exceeds 16 MB in the item encoding; send fewer items at a time";
-            return self
-                .deliver_refusal(&caller, &Refusal::constant(ErrorCode::InvalidRequest, words));
+            return self.deliver_refusal(
+                &caller,
+                &RouterRefusal::constant(ErrorCode::InvalidRequest, words),
+            );
         }
         if let Some(slot) = self.begin(caller, payload) {
             self.requests.at(slot).sender = sender;
@@ -143,7 +145,7 @@ impl Router {
         };
         let slot = self.requests.begin(caller, payload, self.now + patience);
         if slot.is_none() {
-            let refusal = Refusal::constant(
+            let refusal = RouterRefusal::constant(
                 ErrorCode::Overloaded,
                 "the router has too many requests in flight",
             );
@@ -472,11 +474,11 @@ impl Router {
         }
         let refusal = if search.unknown >= quorum && quorum > 0 {
             let words = "no table with this id exists";
-            Refusal::constant(ErrorCode::UnknownTable, words)
+            RouterRefusal::constant(ErrorCode::UnknownTable, words)
         } else if search.asked == 0 {
             let words = "the route to this key is not cached, and no MemDS server can be reached; keys with a \
                 cached route are still served";
-            Refusal::constant(ErrorCode::Overloaded, words).retry_after(NO_ROUTE_NANOS)
+            RouterRefusal::constant(ErrorCode::Overloaded, words).retry_after(NO_ROUTE_NANOS)
         } else {
             no_route_yet()
         };
@@ -489,7 +491,8 @@ impl Router {
     pub(super) fn described(&mut self, slot: u32, payload: &[u8]) {
         let Some(table) = describe::described(payload) else {
             let words = "the table's description has a newer format than this router supports; upgrade the router";
-            return self.refuse(slot, &Refusal::constant(ErrorCode::UnsupportedVersion, words));
+            return self
+                .refuse(slot, &RouterRefusal::constant(ErrorCode::UnsupportedVersion, words));
         };
         let (id, kind) = (table.id.0, self.requests.at(slot).caller.kind);
         let is_new = self.routes.table(id).is_none();

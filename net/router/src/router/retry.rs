@@ -8,7 +8,7 @@ use forebay_core::retry::{Absent, Invocation, LeaderTerm, RoutedWrite, Stamp};
 use forebay_core::routing::Step;
 
 use super::forward::POLICY;
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::{Caller, Request};
 use super::routes::Routes;
 use super::upstreams::At;
@@ -117,9 +117,9 @@ impl Router {
     }
 
     /// Counts a write whose outcome is unknown in the metrics, and returns the error that tells the client so.
-    fn undecided(&self) -> Refusal {
+    fn undecided(&self) -> RouterRefusal {
         self.context.metrics.retries_undecided.add(1);
         let words = "no leader could tell whether an attempt of this write took effect; the write's outcome is not known";
-        Refusal::constant(ErrorCode::LeadershipLost, words)
+        RouterRefusal::constant(ErrorCode::LeadershipLost, words)
     }
 }

@@ -13,7 +13,7 @@ use forebay_core::ids::{GroupId, IdMap};
 use forebay_core::message::{ErrorCause, Kind, PageBudget};
 use forebay_core::time::Nanos;
 
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::Request;
 use super::upstreams::At;
 
@@ -67,7 +67,7 @@ struct Bucket {
     tokens: f64,
     tokens_per_accepted: f64,
     throttled_at: Nanos,
-    refusal: Refusal,
+    refusal: RouterRefusal,
 }
 
 /// One thread's buckets.
@@ -89,7 +89,7 @@ impl Throttles {
     }
 
     /// Takes a request's tokens, or returns its error.
-    pub(super) fn admit(&mut self, keys: Keys) -> Result<(), Refusal> {
+    pub(super) fn admit(&mut self, keys: Keys) -> Result<(), RouterRefusal> {
         for key in keys.all() {
             match self.buckets.get_mut(&key) {
                 Some(bucket) if bucket.tokens >= 1.0 => bucket.tokens -= 1.0,
@@ -109,7 +109,7 @@ impl Throttles {
         }
     }
 
-    pub(super) fn throttled(&mut self, keys: Keys, refusal: &Refusal, throttled_at: Nanos) {
+    pub(super) fn throttled(&mut self, keys: Keys, refusal: &RouterRefusal, throttled_at: Nanos) {
         let shard = keys.shard.filter(|_| refusal.detail.cause == ErrorCause::Shed);
         let rate = refusal.detail.overload.map_or(2.0, |it| f64::from(it.rate_percent) / 100.0);
         let table = keys.table.map(|key| (key, rate.max(2.0)));
@@ -145,8 +145,8 @@ mod tests {
         Keys { partition: Key::Partition(GroupId(group), true), shard, table }
     }
 
-    fn shed(rate_percent: Option<u16>) -> Refusal {
-        let mut refusal = Refusal::shed();
+    fn shed(rate_percent: Option<u16>) -> RouterRefusal {
+        let mut refusal = RouterRefusal::shed();
         refusal.detail.overload =
             rate_percent.map(|rate_percent| Overload { bottleneck: Bottleneck::Cpu, rate_percent });
         refusal
@@ -154,7 +154,12 @@ mod tests {
 
     /// Offers ten writes a millisecond for a second, to a shard that accepts `limit` of them. Returns how many were
     /// sent, and accepted.
-    fn offer(throttles: &mut Throttles, refusal: &Refusal, second: u64, limit: u64) -> (u64, u64) {
+    fn offer(
+        throttles: &mut Throttles,
+        refusal: &RouterRefusal,
+        second: u64,
+        limit: u64,
+    ) -> (u64, u64) {
         let (keys, mut sent, mut accepted) = (write_to(1, 1), 0, 0);
         for step in 0..10_000 {
             let now = Nanos(second * Nanos::PER_SECOND + step * 100_000);
@@ -177,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_shard_gets_the_rate_that_it_names_or_twice_its_limit_and_everything_once_it_recovers() {
-        let capacity = Refusal::constant(ErrorCode::Overloaded, "");
+        let capacity = RouterRefusal::constant(ErrorCode::Overloaded, "");
         for (refusal, rate) in [
             (capacity, 2_000),
             (shed(None), 2_000),
@@ -211,7 +216,7 @@ mod tests {
     #[test]
     fn an_overload_holds_the_tables_writes_to_one_shard_and_a_capacity_those_to_one_partition() {
         let now = Nanos(Nanos::PER_SECOND);
-        let capacity = Refusal::constant(ErrorCode::Overloaded, "");
+        let capacity = RouterRefusal::constant(ErrorCode::Overloaded, "");
         for (refusal, expected) in
             [(shed(Some(100)), [false, false, true]), (capacity, [false, true, true])]
         {

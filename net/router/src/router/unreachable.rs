@@ -74,7 +74,6 @@ impl Router {
             .append(open[reports.sent % open.len()], now, |out| command.append_to(out, REPORT));
     }
 
-    /// An older release responds with an error, which changes nothing.
     pub(super) fn unreachable_reported(&mut self, frame: &Frame<'_>) {
         let is_answer = frame.kind == Kind::AdminReply as u16;
         let reply = frame.message::<ArchivedAdminReply<'_>>().filter(|_| is_answer);

@@ -11,7 +11,7 @@ use forebay_core::time::Nanos;
 
 use super::Router;
 use super::lookups::{Asked, What};
-use super::refusal::Refusal;
+use super::refusal::RouterRefusal;
 use super::requests::Search;
 
 /// How long after its arrival a request stops waiting for a route.
@@ -36,9 +36,9 @@ impl Unrouted {
     }
 }
 
-pub(super) fn no_route_yet() -> Refusal {
+pub(super) fn no_route_yet() -> RouterRefusal {
     let words = "no MemDS server has a route to this key yet";
-    Refusal::constant(ErrorCode::Overloaded, words).retry_after(NO_ROUTE_NANOS)
+    RouterRefusal::constant(ErrorCode::Overloaded, words).retry_after(NO_ROUTE_NANOS)
 }
 
 impl Router {

@@ -74,7 +74,8 @@ impl StoredTopology {
     }
 }
 
-struct ClusterNode {
+/// A running node of a cluster.
+pub struct ClusterNode {
     node: Node,
     data: PathBuf,
     node_id: u128,
@@ -91,7 +92,8 @@ struct ClusterNode {
     checking: Option<JoinHandle<Result<(), Failure>>>,
     /// The longest that the node keeps serving after a stop signal.
     stop_wait: Duration,
-    clock_source: clock_source::Watch,
+    /// None in `dev`, where a pause stops the clocks of all nodes alike.
+    clock_source: Option<clock_source::Watch>,
 }
 
 /// See [`split_brain`]. It precedes [`open_directory`], after which a recovery cannot be undone. [`start`] reports
@@ -171,62 +173,11 @@ pub(crate) fn start(
     mut config: NodeConfig,
     directory: DataDirectory,
 ) -> Result<Box<dyn Running>, Failure> {
-    let is_migrated = outdated_version(&config.data_dir).is_some();
-    let mut stored = read(&config.data_dir)?;
-    let (node_id, belongs_to) = (directory.node_id(), directory.cluster());
-    if let Some(stored) = &stored {
-        stored.check(&config.data_dir, node_id, belongs_to)?;
-        stored.check_security(&config)?;
-        let identity = stored.topology.identity();
-        if let Some(id) = config.cluster_id.filter(|id| !identity.matches(*id)) {
-            tracing::warn!(
-                "[cluster] has id = \"{id}\", but this node is in cluster {}: correct that here and in the clients",
-                identity.id
-            );
-        }
-    }
-    let mut clock_source = clock_source::Watch::new(Path::new("/"));
+    let (mut clock_source, belongs_to) =
+        (clock_source::Watch::new(Path::new("/")), directory.cluster());
     config.clock_may_stop = clock_source.may_stop();
-    let node = Node::start(&config, directory)?;
-    if let Some(files) = &config.tls {
-        use_node_certificate(files)?;
-        accept_plain_text(config.accept_plain_text);
-    }
-    if let (Some(stored), Some(now)) = (&stored, node.topology_node())
-        && let Some(name) = &now.certified
-        && let Err(error) = stored.topology.named(&now.node_id, name)
-    {
-        tracing::warn!("the other nodes reject this node's certificate: {error}");
-    }
-    let is_recovered = stored.as_ref().is_some_and(|stored| stored.recovered);
-    if let (Some(stored), Some(now)) = (&mut stored, node.topology_node()) {
-        stored.update_own_entry(&now);
-    }
-    let stop_wait = Duration::from_secs(config.stop_wait_seconds.into());
-    let own = (node_id, node.directory().geometry().shards);
-    let second_check = stored
-        .as_ref()
-        .map(|it| split_brain::Check::new(&config, own, it.topology.clone(), &it.former));
-    let directories = config.data_dirs();
-    let (data, rejoin, checking) = (config.data_dir, None, None);
-    let mut member = ClusterNode {
-        node,
-        data,
-        node_id,
-        stored,
-        rejoin,
-        second_check,
-        checking,
-        stop_wait,
-        clock_source,
-        directories,
-        notifier: None,
-        locator: None,
-        accepts_copy: config.accept_copy,
-    };
-    if is_recovered || is_migrated {
-        member.write()?;
-    }
+    let mut member = listen(config, directory)?;
+    member.clock_source = Some(clock_source);
     if let Err(failure) = member.apply_topology() {
         let _ = member.node.stop();
         return Err(failure);
@@ -249,8 +200,67 @@ pub(crate) fn start(
     Ok(Box::new(member))
 }
 
+/// Starts the node's shards, which dial no peer until they have a node list.
+pub fn listen(config: NodeConfig, directory: DataDirectory) -> Result<ClusterNode, Failure> {
+    let is_migrated = outdated_version(&config.data_dir).is_some();
+    let mut stored = read(&config.data_dir)?;
+    let (node_id, belongs_to) = (directory.node_id(), directory.cluster());
+    if let Some(stored) = &stored {
+        stored.check(&config.data_dir, node_id, belongs_to)?;
+        stored.check_security(&config)?;
+        let identity = stored.topology.identity();
+        if let Some(id) = config.cluster_id.filter(|id| !identity.matches(*id)) {
+            tracing::warn!(
+                "[cluster] has id = \"{id}\", but this node is in cluster {}: correct that here and in the clients",
+                identity.id
+            );
+        }
+    }
+    let node = Node::start(&config, directory)?;
+    if let Some(files) = &config.tls {
+        use_node_certificate(files)?;
+        accept_plain_text(config.accept_plain_text);
+    }
+    if let (Some(stored), Some(now)) = (&stored, node.topology_node())
+        && let Some(name) = &now.certified
+        && let Err(error) = stored.topology.named(&now.node_id, name)
+    {
+        tracing::warn!("the other nodes reject this node's certificate: {error}");
+    }
+    let is_recovered = stored.as_ref().is_some_and(|stored| stored.recovered);
+    if let (Some(stored), Some(now)) = (&mut stored, node.topology_node()) {
+        stored.update_own_entry(&now);
+    }
+    let stop_wait = Duration::from_secs(config.stop_wait_seconds.into());
+    let own = (node_id, node.directory().geometry().shards);
+    let second_check = stored
+        .as_ref()
+        .map(|it| split_brain::Check::new(&config, own, it.topology.clone(), &it.former));
+    let directories = config.data_dirs();
+    let (data, rejoin, checking) = (config.data_dir, None, None);
+    let member = ClusterNode {
+        node,
+        data,
+        node_id,
+        stored,
+        rejoin,
+        second_check,
+        checking,
+        stop_wait,
+        clock_source: None,
+        directories,
+        notifier: None,
+        locator: None,
+        accepts_copy: config.accept_copy,
+    };
+    if is_recovered || is_migrated {
+        member.write()?;
+    }
+    Ok(member)
+}
+
 /// The id of the cluster in this directory's cluster.json, if there is one.
-pub(crate) fn cluster_of(data: &Path) -> Result<Option<u128>, Failure> {
+pub fn cluster_of(data: &Path) -> Result<Option<u128>, Failure> {
     Ok(read(data)?.map(|stored| u128::from_be_bytes(stored.topology.cluster_id)))
 }
 
@@ -363,6 +373,25 @@ impl StoredTopology {
 }
 
 impl ClusterNode {
+    /// Stores and applies a list that has the present addresses of all nodes, which run in this process.
+    pub fn adopt(&mut self, joined: Joined) -> Result<(), Failure> {
+        // The check would contact the former addresses, which other processes may have now.
+        self.second_check = None;
+        self.store(joined).and_then(|()| self.apply_topology())
+    }
+
+    /// Fails afterwards if the list has removed this node.
+    fn store(&mut self, Joined { topology, founded }: Joined) -> Result<(), Failure> {
+        // A node that joins founds nothing.
+        let bootstrapped = self.stored.as_ref().map_or(!founded, |stored| stored.bootstrapped);
+        let is_direct = self.stored.as_ref().is_some_and(|stored| stored.is_direct);
+        let former = self.stored.take().map_or(Vec::new(), |stored| stored.former);
+        let stored = StoredTopology { topology, bootstrapped, recovered: false, is_direct, former };
+        let stored = self.stored.insert(stored);
+        let checked = stored.check(&self.data, self.node_id, None);
+        self.write().and(checked)
+    }
+
     fn apply_topology(&mut self) -> Result<(), Failure> {
         if let Some(StoredTopology { topology, bootstrapped, is_direct, .. }) = &self.stored {
             if topology.secured {
@@ -465,7 +494,7 @@ impl Running for ClusterNode {
     }
 
     fn step(&mut self) -> Result<(), Failure> {
-        if self.clock_source.is_due() && self.clock_source.may_stop() {
+        if self.clock_source.as_mut().is_some_and(|it| it.is_due() && it.may_stop()) {
             self.node.distrust_clock();
         }
         if self.second_check.is_some()
@@ -487,16 +516,7 @@ impl Running for ClusterNode {
         if let Some(Joined { topology, founded }) = located.or_else(|| self.node.take_joined()) {
             let topology = self.merge(topology)?;
             let changes = changes(self.stored.as_ref().map(|stored| &stored.topology), &topology);
-            // A node that joins founds nothing.
-            let bootstrapped = self.stored.as_ref().map_or(!founded, |stored| stored.bootstrapped);
-            let is_direct = self.stored.as_ref().is_some_and(|stored| stored.is_direct);
-            let former = self.stored.take().map_or(Vec::new(), |stored| stored.former);
-            let stored =
-                StoredTopology { topology, bootstrapped, recovered: false, is_direct, former };
-            let stored = self.stored.insert(stored);
-            let checked = stored.check(&self.data, self.node_id, None);
-            self.write()?;
-            checked?;
+            self.store(Joined { topology, founded })?;
             for line in changes {
                 tracing::info!("{line}");
             }

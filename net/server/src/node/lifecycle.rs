@@ -242,7 +242,7 @@ fn serve(
         _ => None,
     };
     let terminal = Terminal::look();
-    let mut recovering = Some(Recovery::new());
+    let mut recovering = Some(ReplayProgress::new());
     let mut warnings = Warnings::new(!running.is_dev());
     let mut jobs = background::Publisher::default();
     let mut access = super::access_upkeep::AccessUpkeep::default();
@@ -376,7 +376,7 @@ fn ready_line(running: &dyn Running) -> String {
 }
 
 /// How far recovery is: a bar at a terminal, elsewhere a line now and then.
-struct Recovery {
+struct ReplayProgress {
     bar: Bar,
     is_at_terminal: bool,
     logged_at: Instant,
@@ -385,10 +385,10 @@ struct Recovery {
 /// Between two lines about a recovery. Most are over before the first.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Recovery {
-    fn new() -> Recovery {
+impl ReplayProgress {
+    fn new() -> ReplayProgress {
         let is_at_terminal = std::io::stderr().is_terminal();
-        Recovery { bar: Bar::new("recovering"), is_at_terminal, logged_at: Instant::now() }
+        ReplayProgress { bar: Bar::new("recovering"), is_at_terminal, logged_at: Instant::now() }
     }
 
     fn show(&mut self, metrics: &[Arc<ShardMetrics>]) {
@@ -520,7 +520,7 @@ mod tests {
 
     #[test]
     fn a_recovery_that_no_terminal_shows_says_now_and_then_how_far_it_is() {
-        let (mut recovery, began) = (Recovery::new(), Instant::now());
+        let (mut recovery, began) = (ReplayProgress::new(), Instant::now());
         recovery.is_at_terminal = false;
         let mut said = |seconds, read_mib: u64| {
             recovery.line(read_mib << 20, 4 << 30, began + Duration::from_secs(seconds))

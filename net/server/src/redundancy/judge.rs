@@ -92,8 +92,7 @@ impl Census<'_> {
             }
             let fault = self.fault(replicas, led, (*shard, keeps));
             let is_storage = keeps == STORAGE;
-            // An older release does not say which log replicas vote.
-            votes += usize::from(fault.is_none() && (is_storage || leader.learners.is_some()));
+            votes += usize::from(fault.is_none());
             copies += usize::from(fault.is_none() && is_storage);
             let cause = fault.or((!is_storage).then_some("has only the log"));
             causes.extend(
@@ -135,7 +134,7 @@ impl Census<'_> {
                 && leader.members.iter().any(|(shard, _, keeps)| {
                     keeps != STORAGE
                         && self.silent.contains(&place_of(*shard))
-                        && (leader.learners.is_none() || is_learner(leader, *shard))
+                        && is_learner(leader, *shard)
                 });
             let fault = needed_on(leader, place).find_map(|(shard, keeps)| {
                 let is_final = keeps == STORAGE || awaits_return;

@@ -1,6 +1,6 @@
 //! Which replicas are complete and caught up, for `/ready` and `admin can-stop`.
 //!
-//! A [`Census`] needs only commands that every release has, because a rolling upgrade depends on it. A replica counts
+//! A replica counts
 //! only if its own shard and its leader agree on it, so a shard that does not respond never causes a wrong "yes".
 
 mod judge;

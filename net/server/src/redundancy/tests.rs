@@ -67,9 +67,6 @@ fn nodes_can_stop_only_if_a_quorum_with_a_full_copy_remains() {
         let places = stopping.chars().map(place).collect();
         assert_says(&census(&list, members, silent).against_stopping(&places), words, case);
     }
-    let mut of_older_release = census(&list, "ABd c", "c");
-    of_older_release.groups.get_mut(&0).unwrap()[0].1.learners = None;
-    assert_says(&of_older_release.against_stopping(&[0].into()), "quorum", ());
 }
 
 #[test]

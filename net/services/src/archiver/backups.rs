@@ -103,9 +103,7 @@ pub async fn secure_backup(
     let mut backup = backup.clone();
     if backup.time_micros().is_none() {
         let recipe = Box::pin(reach(archive, cluster, &backup, patience)).await?;
-        if recipe.estimated_bytes() <= archive.limits.small_bytes()
-            || !cluster.shares_tasks().await?
-        {
+        if recipe.estimated_bytes() <= archive.limits.small_bytes() {
             return Ok((backup, recipe));
         }
         backup = Box::pin(backup.pin(&archive.patient(), &recipe)).await?;

@@ -29,27 +29,17 @@ const CLAIMS_KEPT: usize = 8;
 /// The same archive, which writes only while the cluster's history owns its folder.
 #[must_use]
 pub fn claiming(archive: Archive, cluster: Rc<Shards>) -> Archive {
-    let (begun, last, standing, failing_since) = Default::default();
+    let (begun, last, own, failing_since) = Default::default();
     archive.clone().guarded(Rc::new(Claimant {
         archive,
         cluster,
         begun,
         last,
-        standing,
+        own,
         failing_since,
         generation: Cell::default(),
         lister: Mutex::default(),
     }))
-}
-
-/// What the last round has shown.
-#[derive(Clone, Default)]
-enum Standing {
-    #[default]
-    Unknown,
-    /// The cluster's version has no claims.
-    Exempt,
-    Owner(Claims),
 }
 
 struct Claimant {
@@ -59,7 +49,8 @@ struct Claimant {
     begun: Cell<u64>,
     /// The last finished round, and its error. It is locked during a round.
     last: Mutex<(u64, Option<String>)>,
-    standing: RefCell<Standing>,
+    /// The cluster's claims at the last round that succeeded.
+    own: RefCell<Option<Claims>>,
     failing_since: Cell<Option<Duration>>,
     /// The last claim's number and the catalog's generation, in the last response.
     generation: Cell<Option<(u64, Generation)>>,
@@ -111,10 +102,10 @@ impl Claimant {
     async fn round(&self) -> Result<(), Error> {
         let runtime = self.archive.runtime();
         loop {
-            let standing = self.standing.borrow().clone();
-            let reason = match self.claim(&standing).await {
-                Ok(standing) => {
-                    self.standing.replace(standing);
+            let own = self.own.borrow().clone();
+            let reason = match self.claim(own.as_ref()).await {
+                Ok(own) => {
+                    self.own.replace(Some(own));
                     return Ok(());
                 }
                 Err(Stopped::Failed(error)) => return Err(error),
@@ -122,11 +113,10 @@ impl Claimant {
             };
             let since = self.failing_since.get().unwrap_or(runtime.elapsed());
             self.failing_since.set(Some(since));
-            match standing {
-                Standing::Exempt => return Ok(()),
+            match own {
                 _ if runtime.elapsed() - since < OUTAGE_MAX => runtime.sleep(RETRY_PAUSE).await,
                 // The archive matters most when a cluster is falling apart. Later claims of the same term are the peers'.
-                Standing::Owner(own)
+                Some(own)
                     if own.foreign(&self.list().await?).all(|it| it.token == own.last.token) =>
                 {
                     return self
@@ -145,36 +135,21 @@ impl Claimant {
         }
     }
 
-    async fn claim(&self, standing: &Standing) -> Result<Standing, Stopped> {
-        let checked = match standing {
-            Standing::Owner(own) => own.checked,
+    async fn claim(&self, own: Option<&Claims>) -> Result<Claims, Stopped> {
+        let checked = match own {
+            Some(own) => own.checked,
             // A copy that looks first leaves no claim behind, which would drive the original out too.
-            _ => match self.ask(ArchiveCommand::Describe).await? {
-                Some(own) => self.check(own).await?.checked,
-                None => {
-                    if self.list().await?.is_empty() {
-                        return Ok(Standing::Exempt);
-                    }
-                    // Or an outage of the system group would let it write.
-                    self.standing.take();
-                    let words = "this cluster is a copy from before an upgrade; run `forebay admin finish-upgrade`, \
-                                 which lets it continue in a new folder";
-                    return Err(Error::Unclaimed(words.into()).into());
-                }
-            },
+            None => self.check(self.ask(ArchiveCommand::Describe).await?).await?.checked,
         };
         let id = self.cluster.id();
-        let own = self
-            .ask(ArchiveCommand::Claim { cluster_id: id.0, checked })
-            .await?
-            .ok_or_else(forked)?;
+        let own = self.ask(ArchiveCommand::Claim { cluster_id: id.0, checked }).await?;
         let generation = self.generation.get();
         self.archive.folder(id).put_claim(own.last).await?;
         let own = self.check(own).await?;
         if let Some(generation) = generation {
             self.lister.lock().await.update(&self.archive, &self.cluster, generation).await?;
         }
-        Ok(Standing::Owner(own))
+        Ok(own)
     }
 
     /// Succeeds if the folder has only this history's claims, and returns them as checked.
@@ -187,7 +162,7 @@ impl Claimant {
         }
         if own.foreign(&listed).next().is_some() {
             // Other nodes may have made them meanwhile.
-            own = self.ask(ArchiveCommand::Describe).await?.ok_or_else(forked)?;
+            own = self.ask(ArchiveCommand::Describe).await?;
         }
         if let Some(foreign) =
             own.foreign(&listed).max().filter(|_| !planted::has(Bug::IgnoreForeignClaim))
@@ -211,15 +186,13 @@ impl Claimant {
         self.archive.folder(self.cluster.id()).claims().await
     }
 
-    /// The cluster's claims after a command; None if its version has none.
-    async fn ask(&self, command: ArchiveCommand) -> Result<Option<Claims>, Stopped> {
+    /// The cluster's claims after a command.
+    async fn ask(&self, command: ArchiveCommand) -> Result<Claims, Stopped> {
         let state =
             self.cluster.ask(command).await.map_err(|it| Stopped::Unanswered(it.message))?;
         self.failing_since.set(None);
         self.generation.set(state.claims.as_ref().map(|it| it.last.number).zip(state.generation));
-        match state.archive.is_some_and(|archive| archive.cluster_id == self.cluster.id().0) {
-            true => Ok(state.claims),
-            false => Err(forked().into()),
-        }
+        let is_own = state.archive.is_some_and(|archive| archive.cluster_id == self.cluster.id().0);
+        Ok(state.claims.filter(|_| is_own).ok_or_else(forked)?)
     }
 }

@@ -111,12 +111,6 @@ impl Shards {
         state.map(|Admin::Archive(state)| state).ok_or_else(unexpected)
     }
 
-    /// See [`ArchiveState::shares_tasks`].
-    pub async fn shares_tasks(&self) -> Result<bool, Error> {
-        let state = self.ask(ArchiveCommand::Describe).await;
-        Ok(state.map_err(|it| Error::Behind(it.message))?.shares_tasks)
-    }
-
     /// See [`ArchiveCommand::Remember`].
     pub async fn remember(&self, changes: BTreeMap<u64, Option<u64>>) -> Result<Remembered, Error> {
         let state = self.ask(ArchiveCommand::Remember { cluster_id: self.id.0, changes }).await;
@@ -160,7 +154,7 @@ impl Shards {
         let known = match known.zip(current) {
             Some((known, current)) if known == current => return Ok(None),
             Some((known, current)) if known.0 == current.0 => known,
-            // A new leader, or one of an earlier release, cannot tell.
+            // A new leader cannot tell.
             _ => return Ok(Some(unchanged)),
         };
         loop {

@@ -149,17 +149,9 @@ pub(crate) async fn take_tasks(
     perform: impl AsyncFn(String, u32, Job, StageCache) -> TaskResult,
 ) {
     let runtime = cluster.runtime();
-    while !cluster.shares_tasks().await.unwrap_or(false) {
-        runtime.sleep(PAUSE).await;
-    }
     let (idle, busy_until) = (Mutex::new(()), Cell::new(Duration::ZERO));
     let work = async |id: u64| {
-        let takes_causes = Cell::new(false);
-        let take = async || {
-            let reply = cluster.board(BoardCall::Take(id)).await?;
-            takes_causes.set(reply.takes_causes);
-            reply.task
-        };
+        let take = async || cluster.board(BoardCall::Take(id)).await?.task;
         let (mut next, mut last, mut pause) =
             (None::<(Posting, u32)>, None::<(String, Job, StageCache)>, FAILURE_PAUSES[0]);
         loop {
@@ -200,10 +192,10 @@ pub(crate) async fn take_tasks(
                     )),
                 };
             let end = match result.clone() {
-                Err((fault, message, cause)) if takes_causes.get() => {
+                Err((fault, message, cause)) => {
                     BoardCall::Fail(id, (folder, number), (fault, message), cause)
                 }
-                ended => BoardCall::End(id, (folder, number), ended.err().map(|it| (it.0, it.1))),
+                Ok(()) => BoardCall::End(id, (folder, number), None),
             };
             // If this is lost, the next worker finds the result.
             cluster.board(end).await;

@@ -8,7 +8,6 @@ use forebay_core::ids::TableId;
 
 use super::Shards;
 use super::time::REQUEST_TIMEOUT;
-use crate::runtime::CallError;
 
 /// A caller waits for these requests, so they outlast only a brief outage.
 const ATTEMPTS_MAX: u32 = 3;
@@ -16,14 +15,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Shards {
-    /// None if the system group's leader is of a release without holds.
-    async fn ask_holds(&self, command: HoldCommand) -> Result<Option<Vec<Hold>>, Error> {
-        let attempt = async || {
-            if !self.ask(ArchiveCommand::Describe).await?.keeps_holds {
-                return Ok::<_, CallError>(None);
-            }
-            Ok(Some(self.ask(ArchiveCommand::Holds(command.clone())).await?.holds))
-        };
+    async fn ask_holds(&self, command: HoldCommand) -> Result<Vec<Hold>, Error> {
+        let attempt =
+            async || self.ask(ArchiveCommand::Holds(command.clone())).await.map(|it| it.holds);
         for _ in 1..ATTEMPTS_MAX {
             match attempt().await {
                 Ok(holds) => return Ok(holds),
@@ -36,12 +30,12 @@ impl Shards {
     /// Holds the table for a job whose record is stored. False if the table is not active, or too many jobs have holds.
     pub async fn hold(&self, table: u64, holder: Holder, id: &str) -> Result<bool, Error> {
         let hold = Hold { table, id: id.to_owned(), holder, secured_micros: None };
-        Ok(self.ask_holds(HoldCommand::Add(hold)).await?.is_none_or(|it| !it.is_empty()))
+        Ok(!self.ask_holds(HoldCommand::Add(hold)).await?.is_empty())
     }
 
     /// The holds of all jobs.
     pub async fn holds(&self) -> Result<Vec<Hold>, Error> {
-        Ok(self.ask_holds(HoldCommand::List(None)).await?.unwrap_or_default())
+        self.ask_holds(HoldCommand::List(None)).await
     }
 
     /// See [`HoldCommand::Secure`].
@@ -58,7 +52,7 @@ impl Shards {
     /// The job's [`Hold::secured_micros`].
     pub(crate) async fn secured_micros(&self, id: &str) -> Result<Option<u64>, Error> {
         let holds = self.ask_holds(HoldCommand::List(Some(id.to_owned()))).await?;
-        Ok(holds.and_then(|it| it.first()?.secured_micros))
+        Ok(holds.first().and_then(|it| it.secured_micros))
     }
 
     /// Removes the job's hold, if it has one.

@@ -132,7 +132,7 @@ impl Marker<'_> {
         if listed.partitions.is_empty() {
             return;
         }
-        // Clocks that agree get there by themselves, also on a release that cannot raise them.
+        // Clocks that agree get there by themselves.
         let command = match least_micros.saturating_sub(listed.now_micros) {
             micros @ ..=SKEW_MICROS_MAX => {
                 self.runtime.sleep(Duration::from_micros(micros)).await;

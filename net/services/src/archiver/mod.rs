@@ -43,7 +43,7 @@ pub use crew::Coordinator;
 pub(crate) use crew::take_tasks;
 pub use deleted::flush_deleted;
 pub(crate) use maintenance::inventory::BACKUPS_PER_ROUND;
-pub use maintenance::{Maintenance, MaintenanceOptions, VerificationTask, Verifier};
+pub use maintenance::{Maintenance, MaintenanceOptions, Verifier};
 pub use marks::{backlog, describe_backlog, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};
 pub use verification::{SnapshotPolicy, VerifyOptions, verify, verify_with};

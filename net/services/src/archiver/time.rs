@@ -35,7 +35,7 @@ impl ClusterTime {
         self.reported.set(Some((now_micros, self.elapsed())));
     }
 
-    /// Takes the earliest time of a majority of the shards, which before cluster version 13 check no clocks.
+    /// Takes the earliest time of a majority of the shards.
     pub(super) async fn synchronize(&self, cluster: &Shards) -> Result<(), Error> {
         let read = async |shard| {
             let reply =

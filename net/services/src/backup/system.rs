@@ -111,9 +111,8 @@ impl SystemClient {
         Coordinator::new(Rc::new(self.shards(ClusterId([0; 16]))), spec)
     }
 
-    pub(super) async fn restores_by_ranges(&self, bytes: u64) -> Result<bool> {
-        Ok(bytes > self.0.scheduler.options().restore_range_bytes
-            && self.archive_state().await?.shares_tasks)
+    pub(super) fn restores_by_ranges(&self, bytes: u64) -> bool {
+        bytes > self.0.scheduler.options().restore_range_bytes
     }
 
     /// Whether the nodes take tasks, and read the same archive with the same keys.
@@ -122,8 +121,7 @@ impl SystemClient {
         let mut deadline = None;
         loop {
             let state = self.archive_state().await?;
-            let theirs =
-                state.archive.filter(|it| it.is_on && state.shares_tasks).map(|it| it.settings);
+            let theirs = state.archive.filter(|it| it.is_on).map(|it| it.settings);
             let is_same = theirs.is_some_and(|it| {
                 it.url == ours.url && (ours.endpoint.is_none() || it.endpoint == ours.endpoint)
             });
@@ -174,9 +172,6 @@ impl SystemClient {
     }
 
     pub(super) async fn remembered(&self, id: ClusterId) -> Result<Remembered> {
-        if !self.archive_state().await?.shares_tasks {
-            return Ok(Remembered::default());
-        }
         let read = ArchiveCommand::Remember { cluster_id: id.0, changes: Default::default() };
         Ok(Remembered(self.ask_archive(read).await?.archived))
     }

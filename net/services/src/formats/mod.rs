@@ -8,7 +8,6 @@
 //! | `zstd` | reads all frames of a zstd file |
 //! | `ion` | items in Amazon Ion's text form |
 //! | `rows` | splits CSV into rows and cells |
-#![allow(missing_docs, reason = "most fields have the names that the files give them")]
 
 pub mod definition;
 pub mod export;

@@ -243,7 +243,7 @@ impl Coordinator {
         }
     }
 
-    /// Notes the tables that have changed on a shard. None if it runs an earlier release, which has no journal.
+    /// Notes the tables that have changed on a shard. None if the shard rejects the request.
     async fn read_shard(
         &self,
         shard: SocketAddr,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use forebay_archive::timeout;
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::message::ErrorCode;
-use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Refusal, State, Step};
+use forebay_core::routing::{self, Attempt, Candidates, Event, NodeRefusal, Policy, State, Step};
 use forebay_core::time::Nanos;
 
 use super::client::Client;
@@ -185,7 +185,7 @@ impl Client {
                         Some(code) => {
                             let retry_after_nanos =
                                 error.retry_after.map(|it| nanos(it.min(DELAY_MAX)));
-                            Event::Refused(Refusal {
+                            Event::Refused(NodeRefusal {
                                 code,
                                 retry_after_nanos,
                                 leader: error.leader,

@@ -39,7 +39,7 @@ const TURN: Duration = Duration::from_secs(1);
 /// The least time between two questions to a shard about one table.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// The pace of a [`Recovery`].
+/// The pace of a [`TransactionRecovery`].
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveryOptions {
     /// How long receipts are kept.
@@ -60,7 +60,7 @@ impl Default for RecoveryOptions {
     }
 }
 
-/// What a [`Recovery`] has done. An attempt counts once for each partition that has listed it.
+/// What a [`TransactionRecovery`] has done. An attempt counts once for each partition that has listed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryStats {
     /// Counts the attempts whose commits it has completed.
@@ -97,20 +97,24 @@ struct State {
 }
 
 /// The service that commits or aborts abandoned transactions.
-pub struct Recovery {
+pub struct TransactionRecovery {
     client: Client,
     options: RecoveryOptions,
     state: RefCell<State>,
 }
 
-impl Recovery {
-    /// It does nothing until [`Recovery::run`] is polled.
+impl TransactionRecovery {
+    /// It does nothing until [`TransactionRecovery::run`] is polled.
     pub fn new(
         cluster: Rc<dyn Transport>,
         runtime: Rc<dyn Runtime>,
         options: RecoveryOptions,
-    ) -> Recovery {
-        Recovery { client: Client::new(cluster, runtime), options, state: RefCell::default() }
+    ) -> TransactionRecovery {
+        TransactionRecovery {
+            client: Client::new(cluster, runtime),
+            options,
+            state: RefCell::default(),
+        }
     }
 
     /// Never returns. The future may be dropped at any time.

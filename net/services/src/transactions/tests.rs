@@ -193,8 +193,11 @@ fn with_recovery(
     test: impl FnOnce(&World, &mut dyn FnMut(u64) -> RecoveryStats),
 ) {
     let (world, options) = (Rc::new(World::default()), RecoveryOptions::default());
-    let recovery =
-        Recovery::new(world.clone(), world.clone(), RecoveryOptions { attempts_max, ..options });
+    let recovery = TransactionRecovery::new(
+        world.clone(),
+        world.clone(),
+        RecoveryOptions { attempts_max, ..options },
+    );
     let mut run = pin!(recovery.run());
     test(&world, &mut |millis| {
         for _ in 0..millis / 5 {

@@ -30,7 +30,7 @@ mod validity;
 pub use error::TlsError;
 pub use files::{ClientTls, Credentials, TlsFiles, describe, full_name, hosts, https_server};
 pub use records::{RecordError, Records, ShakeError, begins_tls, shake};
-pub use refusal::Refusal;
+pub use refusal::TlsRefusal;
 pub use role::{NEEDS_GRANT, REGION_PREFIX, Role};
 pub use stream::TlsStream;
 pub use validity::{certificates_in, ends_at, is_older, validities};

@@ -29,7 +29,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::files::any_node;
-use super::refusal::{Refusal, explain};
+use super::refusal::{TlsRefusal, explain};
 use super::role::Role;
 use crate::frame::SendBuf;
 
@@ -54,7 +54,7 @@ pub fn begins_tls(first: u8) -> bool {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RecordError {
     /// What arrived first is no TLS.
-    #[error("{}", Refusal::NotTls.words())]
+    #[error("{}", TlsRefusal::NotTls.words())]
     NotTls,
     /// rustls ends it.
     #[error("{}", explain(.0))]
@@ -63,10 +63,10 @@ pub enum RecordError {
 
 impl RecordError {
     /// Its name.
-    pub fn refusal(&self) -> Refusal {
+    pub fn refusal(&self) -> TlsRefusal {
         match self {
-            RecordError::NotTls => Refusal::NotTls,
-            RecordError::Tls(error) => Refusal::of(error),
+            RecordError::NotTls => TlsRefusal::NotTls,
+            RecordError::Tls(error) => TlsRefusal::of(error),
         }
     }
 }
@@ -461,10 +461,10 @@ fn last_words<P: Process>(connection: &mut P, rest: &mut [u8], control: &mut Vec
 #[derive(Debug, thiserror::Error)]
 pub enum ShakeError {
     /// The socket failed, or the other side left.
-    #[error("{words}: {0}", words = Refusal::BrokenOff.words())]
+    #[error("{words}: {0}", words = TlsRefusal::BrokenOff.words())]
     Io(#[from] std::io::Error),
     /// The other side left without a word.
-    #[error("{}", Refusal::BrokenOff.words())]
+    #[error("{}", TlsRefusal::BrokenOff.words())]
     Left {
         /// It had said nothing at all: a look whether the port is open.
         silently: bool,

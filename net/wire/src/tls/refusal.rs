@@ -7,22 +7,22 @@ macro_rules! refusals {
         /// Why a TLS connection was refused or ended.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
-        pub enum Refusal { $($(#[$doc])* $name,)* }
+        pub enum TlsRefusal { $($(#[$doc])* $name,)* }
 
-        impl Refusal {
+        impl TlsRefusal {
             /// Every reason, in the order of the counters.
-            pub const ALL: &'static [Refusal] = &[$(Refusal::$name,)*];
+            pub const ALL: &'static [TlsRefusal] = &[$(TlsRefusal::$name,)*];
 
             /// A short name for metrics.
             #[must_use]
             pub fn name(self) -> &'static str {
-                match self { $(Refusal::$name => $text,)* }
+                match self { $(TlsRefusal::$name => $text,)* }
             }
 
             /// For people.
             #[must_use]
             pub fn words(self) -> &'static str {
-                match self { $(Refusal::$name => $words,)* }
+                match self { $(TlsRefusal::$name => $words,)* }
             }
         }
     };
@@ -62,37 +62,37 @@ refusals! {
     ShardFull = "shard_full" "the shard takes no more connections",
 }
 
-impl Refusal {
+impl TlsRefusal {
     /// The name of what rustls says.
-    pub(crate) fn of(error: &Error) -> Refusal {
+    pub(crate) fn of(error: &Error) -> TlsRefusal {
         match error {
-            Error::NoCertificatesPresented => Refusal::NoCertificate,
+            Error::NoCertificatesPresented => TlsRefusal::NoCertificate,
             Error::InvalidCertificate(error) => match error {
                 CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                    Refusal::Expired
+                    TlsRefusal::Expired
                 }
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                    Refusal::NotYetValid
+                    TlsRefusal::NotYetValid
                 }
                 // A foreign authority of the same name is known by its signature only.
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    Refusal::UnknownAuthority
+                    TlsRefusal::UnknownAuthority
                 }
                 CertificateError::ApplicationVerificationFailure
                 | CertificateError::InvalidPurpose
-                | CertificateError::InvalidPurposeContext { .. } => Refusal::WrongRole,
-                _ => Refusal::BadCertificate,
+                | CertificateError::InvalidPurposeContext { .. } => TlsRefusal::WrongRole,
+                _ => TlsRefusal::BadCertificate,
             },
-            Error::AlertReceived(_) => Refusal::RefusedByPeer,
-            Error::PeerIncompatible(_) => Refusal::Incompatible,
-            _ => Refusal::BadRecord,
+            Error::AlertReceived(_) => TlsRefusal::RefusedByPeer,
+            Error::PeerIncompatible(_) => TlsRefusal::Incompatible,
+            _ => TlsRefusal::BadRecord,
         }
     }
 }
 
 /// What rustls says, in this program's words.
 pub(crate) fn explain(error: &Error) -> String {
-    let refusal = Refusal::of(error).words();
+    let refusal = TlsRefusal::of(error).words();
     match error {
         Error::AlertReceived(alert) => {
             let why = match alert {
@@ -124,9 +124,9 @@ mod tests {
 
     #[test]
     fn names_are_distinct_and_in_the_order_of_the_counters() {
-        for (index, refusal) in Refusal::ALL.iter().enumerate() {
+        for (index, refusal) in TlsRefusal::ALL.iter().enumerate() {
             assert_eq!(*refusal as usize, index);
-            assert!(Refusal::ALL[..index].iter().all(|other| other.name() != refusal.name()));
+            assert!(TlsRefusal::ALL[..index].iter().all(|other| other.name() != refusal.name()));
         }
     }
 }

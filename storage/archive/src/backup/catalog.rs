@@ -155,9 +155,8 @@ impl Backups<'_> {
         Ok(sums)
     }
 
-    /// Brings the entries in line with the manifests, and returns the number of backups. `stays_whole` says that every
-    /// node enters its new backups.
-    pub async fn update_catalog(self, stays_whole: bool) -> Result<usize, Error> {
+    /// Brings the entries in line with the manifests, and returns the number of backups.
+    pub async fn update_catalog(self) -> Result<usize, Error> {
         let (names, states) = (self.entries("", "", usize::MAX).await?, self.states().await?);
         // An entry with a size sorts last, and so counts.
         let entered =
@@ -178,7 +177,7 @@ impl Backups<'_> {
             names.iter().filter(|it| parse(it).is_some_and(|it| !states.contains_key(it.id)));
         self.store.delete_all(stale.map(|it| self.catalog_path(it)).collect()).await?;
         let unknown = Vec::from_iter(unknown.into_iter().flatten());
-        if stays_whole && !states.is_empty() {
+        if !states.is_empty() {
             if self.uncatalogued().await?.as_ref() != Some(&unknown) {
                 self.store.put_shared(&self.catalog_path(WHOLE), &unknown).await?;
             }

@@ -26,7 +26,7 @@ use crate::run::{GapCause, Run};
 use crate::snapshot::Snapshot;
 use crate::transfers::Downloads;
 use histories::Exclusions;
-use recoveries::Recovery;
+use recoveries::RecordedRecovery;
 
 /// A summary of a table's segments and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub struct Index {
     pub(crate) corrupt: Vec<(Name, String)>,
     /// By time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) recoveries: Vec<Recovery>,
+    pub(crate) recoveries: Vec<RecordedRecovery>,
     /// The times of the recoveries that the index knew at its last listing of segments.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     listed_recovery_micros: BTreeSet<u64>,

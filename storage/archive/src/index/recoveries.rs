@@ -46,7 +46,7 @@ pub(crate) struct RecoveredRange<'a> {
 
 /// What an index has of one object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Recovery {
+pub(crate) struct RecordedRecovery {
     /// Its time identifies the recovery.
     name: Name,
     /// None while the object is unreadable.
@@ -106,8 +106,9 @@ impl Index {
         let known = BTreeMap::from_iter(self.recoveries.iter().map(|it| (it.name, &it.body)));
         let names = archive.store.names(&table.folder(Folder::Recoveries)).await?;
         let body_of = |name| known.get(&name).and_then(|it| (*it).clone());
-        let mut all =
-            Vec::from_iter(names.into_iter().map(|name| Recovery { name, body: body_of(name) }));
+        let mut all = Vec::from_iter(
+            names.into_iter().map(|name| RecordedRecovery { name, body: body_of(name) }),
+        );
         let unread = all.iter().enumerate().filter(|(_, it)| it.body.is_none());
         let unread =
             Vec::from_iter(unread.map(|(at, it)| (at, table.path(Folder::Recoveries, it.name), 0)));
@@ -159,7 +160,7 @@ impl Index {
         };
         let named_micros = self.runs.iter().map(|it| it.recovered_micros).max().unwrap_or(0);
         let recorded =
-            self.recoveries.iter().filter_map(move |Recovery { name, body }| match body {
+            self.recoveries.iter().filter_map(move |RecordedRecovery { name, body }| match body {
                 Some(Body { pending_after_micros: Some(_), .. }) => None,
                 Some(body) => Some(found(&body.range, name.micros, body.doubted_micros)),
                 None => (name.micros > named_micros).then(|| found(&ALL_KEYS, name.micros, None)),

@@ -53,16 +53,19 @@ fn older_objects_stay_readable_and_unencrypted_ones_only_where_the_key_file_allo
 fn only_the_newest_access_keys_count_and_only_encrypted_ones() {
     let (objects, cluster) = (MemoryObjects::default(), ClusterId([1; 16]));
     let plain = Archive::new(Rc::new(objects.clone()), Rc::new(Frozen::default()));
-    assert!(plain.folder(cluster).put_access_keys(1, &1).now_or_never().unwrap().is_err());
+    assert!(plain.folder(cluster).put_access_list(1, &1).now_or_never().unwrap().is_err());
     let archive = plain.with_keys(keys("accept-unencrypted"));
-    let read = || archive.folder(cluster).access_keys::<u64>().now_or_never().unwrap();
+    let read = || archive.folder(cluster).access_list::<u64>().now_or_never().unwrap();
     assert_eq!(read().unwrap(), None);
+    let older = format!("{cluster}/access-keys/00000000000000001-0000000000000000");
+    objects.contents().insert(older.clone(), Vec::new());
     for revision in [10, 9] {
-        let stored = archive.folder(cluster).put_access_keys(revision, &revision);
+        let stored = archive.folder(cluster).put_access_list(revision, &revision);
         stored.now_or_never().unwrap().unwrap();
     }
     assert_eq!(read().unwrap(), Some(10));
-    let path = format!("{cluster}/access-keys/00000000000000010-0000000000000000");
+    assert!(!objects.contents().contains_key(&older));
+    let path = format!("{cluster}/access-list/00000000000000010-0000000000000000");
     objects.contents().get_mut(&path).unwrap().pop();
     assert!(matches!(read(), Err(Error::Corrupt { .. })));
     objects.contents().insert(path.clone(), seal(&path, b"11"));

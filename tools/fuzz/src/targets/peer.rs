@@ -8,7 +8,8 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::{PairMessage, Peer};
 use forebay_core::message::peer::*;
 use forebay_core::paxos::{
-    Az, Configuration, ConfigurationAt, EntryKind, MemberId, Message, PromiseReport, Refusal, Run,
+    Az, BallotRefusal, Configuration, ConfigurationAt, EntryKind, MemberId, Message, PromiseReport,
+    Run,
 };
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Split;
@@ -201,7 +202,7 @@ fn batch() -> SendBuf {
         accepted,
         Message::Canvass { ballot, last: slot, configuration_slot: Slot(0) },
         Message::Promise { ballot, report: Box::new(report) },
-        Message::Refused { ballot, promised: ballot, reason: Refusal::NotAMember { slot } },
+        Message::Refused { ballot, promised: ballot, reason: BallotRefusal::NotAMember { slot } },
         Message::Chosen { ballot, chosen: slot, last: slot, trim: slot, ask: true },
         Message::Trimmed {
             ballot,

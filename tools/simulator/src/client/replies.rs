@@ -10,7 +10,7 @@ use forebay_core::message::{
     ArchivedTableReply, ArchivedWriteReply, EVENTUAL_VERSION, ErrorCause, ErrorCode, GetReply,
     Kind, Lag,
 };
-use forebay_core::routing::{Event, Refusal};
+use forebay_core::routing::{Event, NodeRefusal};
 use forebay_core::table::{TableDescription, TableStatus};
 use forebay_net::frame::{Frame, SIGN_OF_LIFE};
 
@@ -22,9 +22,9 @@ use super::super::workload::{Part, Target, Workload};
 use super::{AUDIT_NANOS, Client, GUIDED_NANOS, Operation, Request, is_strange};
 
 /// Wishes are in microseconds; 0 is none.
-fn refusal(code: ErrorCode, wish_micros: u64, leader: Option<usize>) -> Refusal<usize> {
+fn refusal(code: ErrorCode, wish_micros: u64, leader: Option<usize>) -> NodeRefusal<usize> {
     let retry_after_nanos = (wish_micros > 0).then(|| wish_micros.saturating_mul(1_000));
-    Refusal { code, retry_after_nanos, leader }
+    NodeRefusal { code, retry_after_nanos, leader }
 }
 
 impl Client {
@@ -266,7 +266,7 @@ impl Client {
     fn refused(
         &mut self,
         node: usize,
-        refusal: Refusal<usize>,
+        refusal: NodeRefusal<usize>,
         asked: Operation,
         now: u64,
         work: &mut Workload,

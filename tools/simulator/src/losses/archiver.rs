@@ -12,7 +12,7 @@ use forebay_net::metrics::ShardMetrics;
 use forebay_services::archiver::{Pump, PumpOptions, Shards, claiming};
 use forebay_services::backup::SystemClient;
 use forebay_services::backup::tasks::run_tasks;
-use forebay_services::{Recovery, RecoveryOptions};
+use forebay_services::{RecoveryOptions, TransactionRecovery};
 use futures_util::future::join;
 
 use crate::archive::CLUSTER;
@@ -29,7 +29,8 @@ pub(super) fn tasks(
 ) -> Vec<LocalBoxFuture<'static, ()>> {
     let pump =
         archive.map(|it| Box::pin(pump(Rc::clone(&host), it, node_id)) as LocalBoxFuture<'_, ()>);
-    let transactions = Recovery::new(host.clone(), host.clone(), RecoveryOptions::default());
+    let transactions =
+        TransactionRecovery::new(host.clone(), host.clone(), RecoveryOptions::default());
     let resolve: LocalBoxFuture<'_, ()> = Box::pin(async move { transactions.run().await });
     let keep: LocalBoxFuture<'_, ()> = Box::pin(async move {
         let cluster = SystemClient::new(host.clone(), host.clone()).shards(CLUSTER);

@@ -10,7 +10,7 @@ use forebay_archive::{Runtime, timeout};
 use forebay_core::message::transact::{Address, Failure};
 use forebay_core::message::{ErrorCode, Message};
 use forebay_core::routing::{
-    Attempt, Candidates, Event, Policy, Reason, Refusal, Request, State, Step,
+    Attempt, Candidates, Event, NodeRefusal, Policy, Reason, Request, State, Step,
 };
 use forebay_core::time::Nanos;
 use forebay_net::frame::FrameSerializer;
@@ -117,7 +117,11 @@ impl Connection {
                         }
                         Some(Err((Some(code), words))) => {
                             failure = Failure::new(code, words);
-                            Event::Refused(Refusal { code, retry_after_nanos: None, leader: None })
+                            Event::Refused(NodeRefusal {
+                                code,
+                                retry_after_nanos: None,
+                                leader: None,
+                            })
                         }
                         Some(Err((None, _))) => Event::Lost { sent: true },
                         None => {

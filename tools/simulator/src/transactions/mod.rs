@@ -36,7 +36,7 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
 use forebay_net::machine::Machine;
-use forebay_services::{Recovery, RecoveryOptions, Request};
+use forebay_services::{RecoveryOptions, Request, TransactionRecovery};
 use forebay_storage::sim_disk::SimRandom;
 use forebay_storage::store::ChosenEntry;
 
@@ -245,7 +245,7 @@ impl Transacting {
         let host = self.host(node, seed, local, now);
         let options =
             RecoveryOptions { receipt_micros: self.receipt_micros, ..RecoveryOptions::default() };
-        let recovery = Recovery::new(host.clone(), host.clone(), options);
+        let recovery = TransactionRecovery::new(host.clone(), host.clone(), options);
         Box::new(Process::new(host, vec![Box::pin(async move { recovery.run().await })]))
     }
 

@@ -7,20 +7,18 @@ use forebay_server::admin_client::{ask_all, describe, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
-use crate::cli::connection::{Connection, NodeArgument};
+use crate::cli::connection::Connection;
 
 /// Accept the time after the clocks have jumped, so that TTL and retention follow it
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    #[command(flatten)]
-    at: NodeArgument,
     /// Confirm that the time is right, and that data may expire by it
     #[arg(long)]
     yes: bool,
 }
 
 pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
-    let contact = resolve(connection.with(&args.at).any_node())?;
+    let contact = resolve(connection.any_node())?;
     let nodes = match describe(contact)?.topology {
         Some(list) => list.nodes.iter().filter(|it| !it.is_gone()).map(|it| it.native[0]).collect(),
         None => vec![contact],

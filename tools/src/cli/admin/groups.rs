@@ -222,7 +222,7 @@ pub(super) fn move_leader(name: &str, group: u64, to: &str) -> Result<(), Failur
     let Some(members) = found.get(&group) else {
         let unsure = if silent.is_empty() { "" } else { " on the reachable nodes" };
         let message =
-            format!("there is no group {group}{unsure}; see `forebay admin groups {name}`");
+            format!("there is no group {group}{unsure}; see `forebay admin groups --node {name}`");
         return Err(Failure::new(Exit::Usage, message));
     };
     let leader = members.iter().find(|(_, member)| member.role == "leading");
@@ -247,7 +247,7 @@ pub(super) fn move_leader(name: &str, group: u64, to: &str) -> Result<(), Failur
         }
         AdminAnswer::Refused(words) => {
             let message = format!(
-                "{leader} rejected the transfer: {words}; `forebay admin groups {name}` shows the \
+                "{leader} rejected the transfer: {words}; `forebay admin groups --node {name}` shows the \
                  group's storage replicas and their lag"
             );
             Err(Failure::new(Exit::Usage, message))
@@ -285,7 +285,7 @@ fn await_transfer(
     }
     let message = format!(
         "{successor} has not become the leader of group {group} within {} s; check its replica's \
-         lag with `forebay admin groups {name}`, and try again",
+         lag with `forebay admin groups --node {name}`, and try again",
         TRANSFER_TIMEOUT.as_secs()
     );
     Err(Failure::new(Exit::Other, message))

@@ -275,7 +275,7 @@ fn wait_for_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Failure> {
             let message = format!(
                 "the cluster was created and {joined} of {} nodes have joined, but it has no \
                  leader yet: check the nodes' logs, and that they can reach each other's peer \
-                 addresses (`forebay admin nodes {} --json` lists them); you can repeat this \
+                 addresses (`forebay admin nodes --node {} --json` lists them); you can repeat this \
                  command",
                 addresses.len(),
                 addresses[0]

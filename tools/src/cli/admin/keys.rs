@@ -155,12 +155,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
             }
         }
         Command::List { json } => {
-            // A cluster of an earlier version has no policies.
-            let access = policies::connect(connection)
-                .ok()
-                .map(|it| policies::read_list(&it))
-                .transpose()?
-                .unwrap_or_default();
+            let access = policies::read_list(&policies::connect(connection)?)?;
             let keys = Vec::from_iter(list(&cluster)?.into_iter().map(|info| {
                 let grants = access.get(&format!("key/{}", info.id)).and_then(Entry::grants);
                 Listed { info, grants: grants.cloned().unwrap_or_default() }

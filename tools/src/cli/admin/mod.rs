@@ -50,7 +50,7 @@ pub(crate) use table::capacity;
 
 use forebay_server::exit::Failure;
 
-use crate::cli::connection::{Connection, NodeArgument, TableArgument};
+use crate::cli::connection::Connection;
 use crate::cli::help::Groups;
 use crate::common::leadership::LeadershipArgs;
 
@@ -183,8 +183,6 @@ pub(crate) struct Args {
 enum Command {
     /// Print the id of the cluster that a node, a router or a MemDS server belongs to
     Id {
-        #[command(flatten)]
-        at: NodeArgument,
         /// Print JSON, with all ids that admit the cluster
         #[arg(long)]
         json: bool,
@@ -210,32 +208,22 @@ enum Command {
     },
     /// List the cluster's nodes with their addresses, supported versions and reachability
     Nodes {
-        #[command(flatten)]
-        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Show the active cluster key, and each node's keys and drive encryption
     Encryption {
-        #[command(flatten)]
-        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Activate the newest cluster version after a rolling upgrade; you cannot roll back afterwards
     #[command(after_help = FINISH_EXAMPLES)]
-    FinishUpgrade {
-        #[command(flatten)]
-        at: NodeArgument,
-    },
+    FinishUpgrade,
     /// Permanently require TLS for all connections, once every node has a certificate
     #[command(after_help = PLAIN_TEXT_EXAMPLES)]
-    EndPlainText {
-        #[command(flatten)]
-        at: NodeArgument,
-    },
+    EndPlainText,
     /// Remove a permanently stopped node from the cluster
     #[command(after_help = FORGET_EXAMPLES)]
     Forget {
@@ -282,8 +270,6 @@ enum Command {
     Regions(regions::Args),
     /// Show replica moves in progress, drains and totals
     Moves {
-        #[command(flatten)]
-        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -292,8 +278,6 @@ enum Command {
     /// progress
     #[command(after_help = GROUPS_EXAMPLES)]
     Groups {
-        #[command(flatten)]
-        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -301,8 +285,6 @@ enum Command {
     /// List every partition with its key range, leader and size
     #[command(after_help = ROUTES_EXAMPLES)]
     Routes {
-        #[command(flatten)]
-        at: NodeArgument,
         /// Show only this table
         #[arg(long)]
         table: Option<String>,
@@ -313,8 +295,8 @@ enum Command {
     /// Show or set a table's capacity
     #[command(after_help = TABLE_EXAMPLES)]
     Table {
-        #[command(flatten)]
-        table: TableArgument,
+        /// The table's name
+        table: String,
         #[command(flatten)]
         wanted: table::CapacityArgs,
         /// Print JSON
@@ -323,8 +305,8 @@ enum Command {
     },
     /// Show a table's load in the last second: units per partition, throttled requests and hot keys
     Heat {
-        #[command(flatten)]
-        table: TableArgument,
+        /// The table's name
+        table: String,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -332,8 +314,8 @@ enum Command {
     /// Rebuild a table's secondary indexes from its items, online
     #[command(after_help = REBUILD_EXAMPLES)]
     RebuildIndex {
-        #[command(flatten)]
-        table: TableArgument,
+        /// The table's name
+        table: String,
         /// Rebuild only this index
         #[arg(long, value_name = "NAME")]
         index: Option<String>,
@@ -344,8 +326,6 @@ enum Command {
     /// Split a partition in two, so that different shards can lead the halves
     #[command(after_help = SPLIT_EXAMPLES)]
     Split {
-        #[command(flatten)]
-        contact: NodeArgument,
         /// The table's name
         #[arg(long)]
         table: String,
@@ -356,8 +336,6 @@ enum Command {
     },
     /// Transfer a group's leadership to another replica
     MoveLeader {
-        #[command(flatten)]
-        at: NodeArgument,
         /// The group's id, from `admin groups`
         #[arg(long)]
         group: u64,
@@ -376,15 +354,11 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::Join { subject, replace } => {
             cluster_changes::join(subject, connection.named_node()?, replace.as_deref())
         }
-        Command::Id { at, json } => id::show(connection.with(at).any_node(), *json),
-        Command::Nodes { at, json } => nodes::show(connection.with(at).any_node(), *json),
-        Command::Encryption { at, json } => encryption::show(connection.with(at).any_node(), *json),
-        Command::FinishUpgrade { at } => {
-            cluster_changes::finish_upgrade(connection.with(at).flagged_node()?)
-        }
-        Command::EndPlainText { at } => {
-            cluster_changes::end_plain_text(connection.with(at).flagged_node()?)
-        }
+        Command::Id { json } => id::show(connection.any_node(), *json),
+        Command::Nodes { json } => nodes::show(connection.any_node(), *json),
+        Command::Encryption { json } => encryption::show(connection.any_node(), *json),
+        Command::FinishUpgrade => cluster_changes::finish_upgrade(connection.flagged_node()?),
+        Command::EndPlainText => cluster_changes::end_plain_text(connection.flagged_node()?),
         Command::Forget { subject } => cluster_changes::forget(subject, connection.named_node()?),
         Command::Drain { subject, keep_shards, cancel } => {
             drain::drain(subject, connection, *keep_shards, *cancel)
@@ -392,32 +366,23 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::Maintenance { subject, seconds, .. } => {
             maintenance::announce(subject, connection, seconds.unwrap_or(0))
         }
-        Command::Moves { at, json } => drain::show(connection.with(at).any_node(), *json),
-        Command::Groups { at, json } => groups::show(connection.with(at).any_node(), *json),
-        Command::Routes { at, table, json } => {
-            routes::show(connection.with(at).any_node(), table.as_deref(), *json)
+        Command::Moves { json } => drain::show(connection.any_node(), *json),
+        Command::Groups { json } => groups::show(connection.any_node(), *json),
+        Command::Routes { table, json } => {
+            routes::show(connection.any_node(), table.as_deref(), *json)
         }
         Command::Table { table, wanted, json } => {
-            let (node, table) = connection.node_and_table(table)?;
-            table::run(node, table, *wanted, *json)
+            table::run(connection.any_node(), table, *wanted, *json)
         }
-        Command::Heat { table, json } => {
-            let (node, table) = connection.node_and_table(table)?;
-            heat::show(node, table, *json)
-        }
+        Command::Heat { table, json } => heat::show(connection.any_node(), table, *json),
         Command::RebuildIndex { table, index } => {
-            let (node, table) = connection.node_and_table(table)?;
-            rebuild_index::run(node, table, index.as_deref())
+            rebuild_index::run(connection.any_node(), table, index.as_deref())
         }
         Command::ServeAlone(args) => enforcement::serve_alone(args),
         Command::Recover(args) => recover::run(args, connection),
         Command::ReplaceTransactions(args) => replace_transactions::run(args, connection),
-        Command::Split { contact, table, at } => {
-            split::split(connection.with(contact).any_node(), table, at)
-        }
-        Command::MoveLeader { at, group, to } => {
-            groups::move_leader(connection.with(at).any_node(), *group, to)
-        }
+        Command::Split { table, at } => split::split(connection.any_node(), table, at),
+        Command::MoveLeader { group, to } => groups::move_leader(connection.any_node(), *group, to),
         Command::AcceptTime(args) => accept_time::run(args, connection),
         Command::CanStop(args) => can_stop::run(args, connection),
         Command::LeadingZones(args) => leadership::leading_zones(args, connection),

@@ -230,11 +230,6 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
         line.maintenance_seconds_left = announced.map(|node| node.seconds_left);
     }
     console::print_listing(json, &lines, || table(&lines, list.version));
-    if known.seen.is_empty() {
-        console::note(&format!(
-            "{name} runs an older binary, which does not report reachability; ask another node"
-        ));
-    }
     Ok(())
 }
 

@@ -5,13 +5,11 @@ use forebay_server::admin_client::{Cluster, describe, resolve};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
-use crate::cli::connection::{Connection, NodeArgument};
+use crate::cli::connection::Connection;
 
 /// Replace the internal table of transactions after it has lost data on nodes that still run
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    #[command(flatten)]
-    at: NodeArgument,
     /// Confirm that transactions fail for over ten minutes
     #[arg(long)]
     yes: bool,
@@ -22,7 +20,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         let message = "this would reject transactions for over ten minutes (`admin recover` does not): add --yes to confirm";
         return Err(Failure::new(Exit::NotAgreed, message));
     }
-    let node = resolve(connection.with(&args.at).any_node())?;
+    let node = resolve(connection.any_node())?;
     let cluster = Cluster::around(node, describe(node)?.topology.as_ref());
     cluster.submit(&AdminCommand::ReplaceTransactions)?;
     console::print(&format!(

@@ -264,9 +264,7 @@ impl Live {
         });
         let state = state.transpose()?;
         let active_key = state.as_ref().and_then(|state| state.encryption.key);
-        let shares_tasks = state.as_ref().is_some_and(|it| it.shares_tasks);
-        let has_workers =
-            shares_tasks && state.iter().flat_map(|it| &it.reports).any(|it| it.verifies);
+        let has_workers = state.iter().flat_map(|it| &it.reports).any(|it| it.verifies);
         let archive = state.and_then(|state| state.archive).ok_or_else(|| {
             let message = format!(
                 "the cluster of {address} has no archive; add an [archive] section to its nodes, or start `forebay dev` \
@@ -278,11 +276,8 @@ impl Live {
         let (shards, cluster_id, archived) =
             (Rc::new(shards), archive.cluster_id, Remembered::default());
         let mut live = Live { address, node, archive, shards, has_workers, archived, active_key };
-        if shares_tasks {
-            live.archived.0 = live
-                .ask(ArchiveCommand::Remember { cluster_id, changes: BTreeMap::new() })?
-                .archived;
-        }
+        live.archived.0 =
+            live.ask(ArchiveCommand::Remember { cluster_id, changes: BTreeMap::new() })?.archived;
         Ok(live)
     }
 

@@ -11,7 +11,7 @@ use forebay_server::exit::Failure;
 use forebay_server::jobs::{Jobs, cells, error_line};
 
 use super::status::block;
-use crate::cli::connection::{Connection, NodeArgument};
+use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
   forebay jobs                      the jobs of the local node's cluster
@@ -27,8 +27,6 @@ listed until it is complete.";
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    #[command(flatten)]
-    at: NodeArgument,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -43,7 +41,7 @@ enum Command {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let connection = args.connection.with(&args.at);
+    let connection = &args.connection;
     if let Some(Command::Cancel(args)) = &args.command {
         return block_on(cancel::run(args, &connection));
     }

@@ -85,7 +85,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             format!("{at} responds, but is not a Forebay node: {error}"),
         )
     })?;
-    // Earlier releases do not have this page.
+    // The status is still shown if this page fails.
     let quorums =
         http_client::Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/quorums"));
     let quorums = quorums.ok();

@@ -23,7 +23,7 @@ use forebay_server::latencies::{self, Histogram, Loads};
 use forebay_server::signals::listen_for_signals;
 
 use crate::cli::admin::heat::searches_and_waits;
-use crate::cli::connection::{Connection, NodeArgument};
+use crate::cli::connection::Connection;
 use alarms::AlarmReader;
 use keyboard::Keyboard;
 
@@ -57,8 +57,6 @@ routers, and each stage on the shards for the requests that have waited there. U
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    #[command(flatten)]
-    at: NodeArgument,
     /// Print one sample and exit
     #[arg(long)]
     once: bool,
@@ -84,7 +82,7 @@ enum Style {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.connection.use_operator_certificate()?;
-    let node = resolve(args.connection.with(&args.at).any_node())?;
+    let node = resolve(args.connection.any_node())?;
     let (before, mut alarms) = (sample(node)?, AlarmReader::new(node)?);
     if args.once || !std::io::stdout().is_terminal() {
         std::thread::sleep(PERIOD);

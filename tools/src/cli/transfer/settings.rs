@@ -5,7 +5,6 @@
 
 use forebay_core::changes::TTL_AGE_SECONDS_MAX;
 use forebay_core::item::{Item, Number, Value};
-use forebay_core::message::ErrorCode;
 use forebay_core::plural::counted;
 use forebay_core::table::{Features, KeySchema, TableSettings};
 use forebay_net::client::Table;
@@ -16,11 +15,7 @@ use super::definition::Definition;
 use crate::cli::data::retry::Retries;
 
 pub(super) async fn of(table: &Table) -> Result<TableSettings, Failure> {
-    let read = async || match table.settings().await {
-        // The first release has no settings.
-        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(TableSettings::default()),
-        read => read.map(|(_, settings)| settings),
-    };
+    let read = async || table.settings().await.map(|(_, settings)| settings);
     Retries::on_throttle_or_outage().run(read).await
 }
 

@@ -152,7 +152,7 @@ impl Operation for Transaction {
             random,
             timeout_micros: TIMEOUT_MICROS,
         };
-        let principal = context.principal.as_ref().filter(|it| it.has_own_tokens);
+        let principal = context.principal.as_ref();
         let (coordinator, next) = Coordinator::claiming_as(
             principal.map(|it| &*it.retry_scope),
             request,

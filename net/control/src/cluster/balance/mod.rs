@@ -3,7 +3,7 @@
 //! ```text
 //!   nodes: zones, which are draining ┐                    ┌─► Lead: transfer leadership to that shard
 //!   groups: members, bytes, units    ├─► Balance ─ next ──┼─► Member: move a replica to that shard
-//!   shards: liveness, free space     ┘                    └─► Refusal: why a node cannot be drained
+//!   shards: liveness, free space     ┘                    └─► DrainRefusal: why a node cannot be drained
 //! ```
 //!
 //! The balancer is a state machine without I/O. [`super::placement`] executes the moves, and tells the balancer where

@@ -18,7 +18,7 @@ use crate::cluster::placement::MEMBERS_WANTED;
 
 /// Why a node cannot be drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum DrainRefusal {
     /// Too few other nodes would remain.
     #[error(
         "only {} would be left, and a group needs three: add a node first (`forebay admin join`)",
@@ -101,11 +101,12 @@ impl Balance {
         &self,
         place: usize,
         is_alive: &dyn Fn(Peer) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DrainRefusal> {
         // If the check fails, repeat it as if all nodes were up. If it then passes, the nodes that are down are the
         // cause, and the error is `Down`. Otherwise the second check's error is reported.
-        self.check_drain_among(place, is_alive)
-            .map_err(|_| self.check_drain_among(place, &|_| true).err().unwrap_or(Refusal::Down))
+        self.check_drain_among(place, is_alive).map_err(|_| {
+            self.check_drain_among(place, &|_| true).err().unwrap_or(DrainRefusal::Down)
+        })
     }
 
     /// Checks that the remaining shards of the node with the index `place` can take the members of its draining shards.
@@ -114,7 +115,7 @@ impl Balance {
         &self,
         place: usize,
         is_alive: &dyn Fn(Peer) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DrainRefusal> {
         let leaving = self
             .loads
             .of_node(place)
@@ -124,7 +125,7 @@ impl Balance {
         let Some((id, load)) = leaving.max_by_key(|(_, load)| load.bytes) else { return Ok(()) };
         match self.layout.kept_shards(place).any(|it| is_alive(it) && self.has_space_for(it, *id)) {
             true => Ok(()),
-            false => Err(Refusal::Shard { group: *id, bytes: ByteSize(load.bytes) }),
+            false => Err(DrainRefusal::Shard { group: *id, bytes: ByteSize(load.bytes) }),
         }
     }
 
@@ -132,7 +133,7 @@ impl Balance {
         &self,
         place: usize,
         is_alive: &dyn Fn(Peer) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DrainRefusal> {
         let lives = |at: usize| self.layout.kept_shards(at).any(is_alive);
         let stays = |(at, node): &(usize, &super::layout::Node)| {
             *at != place && node.exists && !node.drains && lives(*at)
@@ -140,13 +141,13 @@ impl Balance {
         let others: Vec<usize> =
             self.layout.nodes().iter().enumerate().filter(stays).map(|(at, _)| at).collect();
         if others.len() < MEMBERS_WANTED {
-            return Err(Refusal::Nodes { left: others.len() });
+            return Err(DrainRefusal::Nodes { left: others.len() });
         }
         let rule = self.layout.zone_rule_without(&[place]);
         let zones: BTreeSet<Az> = others.iter().map(|at| self.layout.nodes()[*at].az).collect();
         let own = self.layout.nodes()[place].az;
         if zones.len().saturating_mul(rule.voters_max()) < MEMBERS_WANTED && !zones.contains(&own) {
-            return Err(Refusal::Zone { az: own.0 });
+            return Err(DrainRefusal::Zone { az: own.0 });
         }
         let (mut drives, mut reserves) = (BTreeMap::new(), BTreeMap::new());
         for at in others {
@@ -180,13 +181,13 @@ impl Balance {
                 let mut candidates = rooms.iter().rev().filter(fits);
                 let Some((room, at)) = candidates.clone().find(is_within_limit).copied() else {
                     return Err(match (candidates.next(), rule) {
-                        (Some(_), _) => Refusal::SharedRoom { group: *id },
-                        (None, ZoneRule::Pairs) => Refusal::Crowded { group: *id },
-                        (None, _) => Refusal::Place { group: *id },
+                        (Some(_), _) => DrainRefusal::SharedRoom { group: *id },
+                        (None, ZoneRule::Pairs) => DrainRefusal::Crowded { group: *id },
+                        (None, _) => DrainRefusal::Place { group: *id },
                     });
                 };
                 if !has_space(room, bytes) {
-                    return Err(Refusal::Room { group: *id, bytes: ByteSize(bytes) });
+                    return Err(DrainRefusal::Room { group: *id, bytes: ByteSize(bytes) });
                 }
                 if room < u64::MAX {
                     rooms.remove(&(room, at));

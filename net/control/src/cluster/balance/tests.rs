@@ -9,7 +9,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::sim_disk::SimRandom;
 
 use super::choose::has_space;
-use super::refusals::Refusal;
+use super::refusals::DrainRefusal;
 use super::*;
 
 const GIB: u64 = 1 << 30;
@@ -337,18 +337,18 @@ fn a_drain_without_a_destination_fails_with_its_cause() {
         }
         cluster.balance.check_drain(1, &|peer| !dead.contains(&node_of(peer)))
     };
-    assert_eq!(check_drain(&[0, 0, 0], None, &[]), Err(Refusal::Nodes { left: 2 }));
-    assert_eq!(check_drain(&[0, 0, 0, 0], None, &[3]), Err(Refusal::Down));
+    assert_eq!(check_drain(&[0, 0, 0], None, &[]), Err(DrainRefusal::Nodes { left: 2 }));
+    assert_eq!(check_drain(&[0, 0, 0, 0], None, &[3]), Err(DrainRefusal::Down));
     assert_eq!(
         check_drain(&[0, 1, 2, 1, 2], None, &[3]),
-        Err(Refusal::Down),
+        Err(DrainRefusal::Down),
         "the zone's other node"
     );
-    assert_eq!(check_drain(&[0, 0, 0], None, &[2]), Err(Refusal::Nodes { left: 2 }));
-    assert_eq!(check_drain(&[0, 1, 2, 2], None, &[]), Err(Refusal::Zone { az: 1 }));
+    assert_eq!(check_drain(&[0, 0, 0], None, &[2]), Err(DrainRefusal::Nodes { left: 2 }));
+    assert_eq!(check_drain(&[0, 1, 2, 2], None, &[]), Err(DrainRefusal::Zone { az: 1 }));
     assert_eq!(check_drain(&[0, 1, 2, 1], None, &[]), Ok(()));
     assert_eq!(check_drain(&[0, 1, 2, 1], Some(100 * GIB), &[1]), Ok(()), "it may be dead itself");
-    assert!(matches!(check_drain(&[0, 1, 2, 1], Some(GIB), &[]), Err(Refusal::Room { .. })));
+    assert!(matches!(check_drain(&[0, 1, 2, 1], Some(GIB), &[]), Err(DrainRefusal::Room { .. })));
     assert!(has_space(2 * GIB, GIB) && !has_space(2 * GIB - 1, GIB));
 }
 

@@ -68,8 +68,7 @@ pub enum LeadershipChange {
 }
 
 impl Leadership {
-    /// Whether the settings were never changed by an operator. Unchanged settings are omitted from the stored node
-    /// list, so older releases can read that list.
+    /// Whether the settings were never changed by an operator. The stored node list then omits them.
     #[must_use]
     pub fn is_default(&self) -> bool {
         self.revision == 0

@@ -92,6 +92,24 @@ impl TopologyNode {
 }
 
 impl Topology {
+    /// The list after `node` has started again, for a process that runs all nodes and so knows where each one listens.
+    /// An unknown node replaces the one in its zone, whose data is gone.
+    #[must_use]
+    pub fn restarted(mut self, node: TopologyNode) -> Topology {
+        match self.place_of(&node.node_id).map(|place| &mut self.nodes[place]) {
+            Some(listed) if listed.is_gone() => {}
+            Some(listed) => {
+                let (location, moves) = (listed.next_location(&node), listed.moves + 1);
+                *listed = TopologyNode { location, moves, resize: listed.resize, ..node };
+            }
+            None => {
+                self.nodes.iter_mut().filter(|it| it.az == node.az).for_each(TopologyNode::remove);
+                self.nodes.push(node);
+            }
+        }
+        self
+    }
+
     /// A shard's name in messages: `HOST:PORT`, with its node's host name if that is known.
     #[must_use]
     pub fn name(&self, peer: Peer) -> Option<String> {

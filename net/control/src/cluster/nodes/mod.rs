@@ -29,19 +29,12 @@ pub fn name_of(place: usize, node: &TopologyNode) -> String {
 }
 
 /// Returns the node list with `node` added, or with its addresses updated if it is already listed. `replaces` is the id
-/// of a node that has lost its data, and that the new node replaces. `grows` is false in a cluster of `forebay dev`,
-/// where the call always fails.
+/// of a node that has lost its data, and that the new node replaces.
 pub fn with_node(
     known: &Topology,
     node: TopologyNode,
     replaces: Option<[u8; 16]>,
-    grows: bool,
 ) -> Result<Topology, String> {
-    if !grows {
-        return Err("a cluster of `forebay dev` does not grow, because its addresses change at every start; start \
-            it with `forebay dev --nodes N`"
-            .to_owned());
-    }
     let list = if known.place_of(&node.node_id).is_none() {
         let replaces = replaces.and_then(|node_id| known.place_of(&node_id));
         known.joined(node, replaces)
@@ -130,23 +123,18 @@ impl Placement {
 
 impl SystemState {
     /// Returns the node list without a node that is permanently lost, or None if the node was already removed. Fails if
-    /// the node is still running or holds a member. `me` is the index of the node that leads the system group. `grows`
-    /// is false in a cluster of `forebay dev`, where no node can be removed.
+    /// the node is still running or holds a member. `me` is the index of the node that leads the system group.
     pub fn without_node<'a>(
         &self,
         known: &Topology,
         node_id: &[u8; 16],
         me: Option<usize>,
-        grows: bool,
         see: impl Fn(Peer) -> Seen<'a>,
     ) -> Result<Option<Topology>, Rejected> {
         let place = known.place_of(node_id).ok_or("the cluster has no such node")?;
         let node = &known.nodes[place];
         if node.is_gone() {
             return Ok(None);
-        }
-        if !grows {
-            return Err("nodes cannot be removed from a cluster of `forebay dev`".into());
         }
         let name = name_of(place, node);
         let checked = check_silence(known, place, me, see)

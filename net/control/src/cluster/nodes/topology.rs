@@ -13,13 +13,8 @@
 //! entry stays in the list without addresses, as does the entry of a node that an operator removed. **A peer number
 //! always means the same data directory**, so a node is never mistaken for its former self.
 //!
-//! List A is newer than list B if merging A into B changes B.
-//! because of the old release 3cbff81, which nodes may run while cluster version 1 is active. That release compares
-//! lists only by their length, and drops the fields that it does not know when it appends a node.
-//!
-//! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]), which
-//! ([`Topology::struck_out`]). The reason is that nodes may then run the old release 3cbff81, which notices a change
-//! only if the list gets longer.
+//! List A is newer than list B if merging A into B changes B. A node that returns with other addresses or in another
+//! zone gets an updated entry ([`Topology::moved`]).
 
 use std::net::SocketAddr;
 
@@ -115,7 +110,7 @@ impl TopologyNode {
         self.first_az.unwrap_or(self.az)
     }
 
-    fn remove(&mut self) {
+    pub(super) fn remove(&mut self) {
         (self.native, self.peer) = (Vec::new(), Vec::new());
         // Another node may use the certificate name from now on.
         self.certified = None;
@@ -463,8 +458,6 @@ impl Topology {
             cluster_id: self.cluster_id,
             version: self.version.max(other.version),
             secured: self.secured || other.secured,
-            // The lineage lists the cluster's second id and its predecessors. Prefer the lineage that is not empty,
-            // because an older binary's `admin join` drops the lineage from the list that it gives a new node.
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
             leadership: self.leadership.later(&other.leadership),
             nodes: later.chain(rest.iter().cloned()).collect(),

@@ -1,8 +1,8 @@
 //! Maintains the [access list](AccessList) on the system group's leader. The list has an entry for each access key,
 //! role, policy and OIDC issuer, and each entry is stored as an item of the system group.
 //!
-//! Before cluster version 17, all access keys are stored together in the item `/keys`. Once that version is active, the
-//! system group's leader moves each key into an item of its own.
+//! Formats before 17 store all access keys together in the item `/keys`. The system group's leader
+//! moves each key into an item of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The access keys of the DynamoDB API. Before cluster version 17 they share one item of the system group; afterwards
-//! they are entries of the [access list](super::access).
+//! The access keys of the DynamoDB API, which are entries of the [access list](super::access).
 
 use forebay_core::keyring::KeyId;
 use forebay_core::time::Nanos;
@@ -16,7 +15,7 @@ pub struct AccessKeys {
     /// A number that grows with every change, by which routers notice that their copy of the keys is outdated. It
     /// follows the wall clock, so that a recreated cluster does not repeat a revision that routers still hold.
     pub revision: u64,
-    /// The keys, in the order of their creation. From cluster version 17 on, they move to the access list.
+    /// The keys of a format before 17 that have not moved to the access list yet.
     pub keys: Vec<AccessKey>,
     /// The id of the active cluster key, which encrypts the stored secrets. None if no key is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,7 +95,7 @@ impl Credentials {
     ) -> Result<(), String> {
         next.revision = self.next_revision(context, now);
         let item = access_keys_item(&self.wrapped(&next, next.cluster_key)?)
-            .ok_or("all access keys together must fit into 400 KB; revoke some first, or finish the upgrade")?;
+            .ok_or("all access keys together must fit into 400 KB; revoke some first")?;
         context.store(ACCESS_KEYS_KEY, item);
         self.access_keys = next;
         Ok(())

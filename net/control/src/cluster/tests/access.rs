@@ -74,7 +74,6 @@ fn policies_stay_while_they_are_attached_and_principals_bind_to_ids() {
     );
     world.access(AccessCommand::PutPolicy { name: "p".to_owned(), text: DENY.to_owned() }).unwrap();
     world.access(create()).unwrap();
-    assert!(world.state.credentials.access().undeniable_keys().is_empty());
     assert!(
         world
             .access(AccessCommand::Delete("policy/p".to_owned()))

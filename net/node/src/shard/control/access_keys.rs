@@ -5,6 +5,7 @@ use forebay_dynamodb::auth::{AccessAnswer, AccessCommand};
 use super::System;
 use super::admin::accepted;
 use crate::admin::{AdminAnswer, KeyCommand, KeyList};
+use crate::cluster::Rejected;
 use crate::cluster::security::access;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -58,7 +59,6 @@ impl System {
         if matches!(command, KeyCommand::Fetch { .. }) {
             lead.credentials.settle_encryption(&mut lead.context, &lead.archiving, now);
         }
-        let stored = lead.credentials.access_keys();
         let answer = match command {
             KeyCommand::Create(key) => {
                 accepted(lead.credentials.create_key(&mut lead.context, &lead.archiving, *key, now))
@@ -76,22 +76,16 @@ impl System {
             KeyCommand::Fetch { after: Some(after), .. } if lead.credentials.has_access_list() => {
                 Ok(AdminAnswer::Access(AccessAnswer::Page(lead.credentials.page(after))))
             }
-            KeyCommand::Fetch { revision, .. } if lead.credentials.has_access_list() => {
-                let list = KeyList::undeniable(
-                    revision,
-                    lead.credentials.revision(),
-                    lead.credentials.access(),
-                );
-                Ok(AdminAnswer::Keys(KeyList { drives_encrypted: stored.drives_encrypted, ..list }))
-            }
-            KeyCommand::Fetch { revision, .. } => {
-                Ok(AdminAnswer::Keys(match lead.credentials.check_unwrapped() {
-                    Ok(()) => KeyList {
-                        drives_encrypted: stored.drives_encrypted,
-                        ..KeyList::since(revision, stored.revision, &stored.keys)
-                    },
-                    Err(_) => KeyList::without_secrets(revision, stored.revision, &stored.keys),
-                }))
+            KeyCommand::Fetch { after: Some(_), .. } => Err(Rejected::temporary(
+                "the access keys await their migration, which needs their cluster key; see `forebay admin encryption`",
+            )),
+            KeyCommand::Fetch { revision: known, .. } => {
+                let (credentials, revision) = (&lead.credentials, lead.credentials.revision());
+                let has_secrets =
+                    credentials.check_unwrapped().is_ok() && !credentials.access().lacks_secrets();
+                let keys = (has_secrets && known != Some(revision))
+                    .then(|| credentials.keys().into_iter().cloned().collect());
+                Ok(AdminAnswer::Keys(KeyList { revision, age_millis: 0, keys }))
             }
         };
         once_chosen!(self.serve(groups, requests));

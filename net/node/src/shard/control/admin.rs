@@ -198,14 +198,7 @@ impl Control {
         if let Right::Node(denial) = right
             && !connections.is_node(caller.conn)
         {
-            // `Supersede` tells a node that a recovery has replaced its cluster. Earlier releases deny that command
-            // with an admin response instead of an error code, so this release does the same.
-            return match command {
-                AdminCommand::Supersede(_) => {
-                    Ok(requests.answer_or_reject(caller, Err(denial.into())))
-                }
-                _ => Err(Refusal::constant(ErrorCode::AccessDenied, denial)),
-            };
+            return Err(Refusal::constant(ErrorCode::AccessDenied, denial));
         }
         // A node that is cut off must still describe itself at once.
         if !matches!(command, AdminCommand::Describe) {

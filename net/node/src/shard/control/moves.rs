@@ -126,9 +126,6 @@ impl System {
         node_id: &[u8; 16],
         keeps: Option<u16>,
     ) -> Result<(), Rejected> {
-        if groups.context.cluster.as_ref().is_some_and(|cluster| !cluster.grows) {
-            return Err("the nodes of `forebay dev` keep their shard count".into());
-        }
         let list = self.nodes_to_change(groups)?.keeping(node_id, keeps)?;
         list.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }

@@ -11,8 +11,7 @@
 //! The list is an item of the system group, under a key that no table can have. It also spreads by
 //! gossip between the nodes' first shards, regardless of leadership: a new link starts with the
 //! list's digest (its *mark*), and a node with a different digest sends its own list. A node that
-//! was down therefore learns what changed. Release 3cbff81 has no digest, so with such a peer the
-//! longer list wins.
+//! was down therefore learns what changed.
 //!
 //! **The active cluster version** is part of the list. It rises once every listed node has shown
 //! that it supports the next version. A node persists it before telling its shards, so a directory
@@ -47,14 +46,9 @@ pub(in crate::shard) struct NodeList {
 }
 
 impl Groups {
-    /// Whether this shard gossips the node list. `forebay dev` distributes the list itself.
-    fn gossips_nodes(&self) -> bool {
-        self.me().is_first_shard() && self.grows()
-    }
-
     /// Sends the list's digest to the first shards among `to`, or among all linked peers.
     pub(super) fn send_list_digest(&mut self, to: Option<Vec<Peer>>) {
-        if !self.gossips_nodes() {
+        if !self.me().is_first_shard() {
             return;
         }
         let Some(replication) = self.replication.as_deref_mut() else { return };
@@ -65,10 +59,6 @@ impl Groups {
             let json = Vec::new();
             replication.mesh.send_member(peer, &MemberStep::Topology { nodes, mark, json });
         }
-    }
-
-    pub(super) fn grows(&self) -> bool {
-        self.context.cluster.as_ref().is_some_and(|cluster| cluster.grows)
     }
 }
 
@@ -150,7 +140,7 @@ impl System {
         if listed.is_some_and(|listed| listed.is_where(&node)) && !known.changes_zone(&node) {
             return self.name_node(groups, requests, &known, &node);
         }
-        let list = with_node(&known, node, replaces, groups.grows())?;
+        let list = with_node(&known, node, replaces)?;
         self.write_nodes(groups, requests, list)
     }
 
@@ -175,11 +165,6 @@ impl System {
         change: &LeadershipChange,
     ) -> Result<(), Rejected> {
         let known = self.nodes_to_change(groups)?;
-        if !groups.grows() {
-            return Err(
-                "a cluster of `forebay dev` has neither leading zones nor another lease".into()
-            );
-        }
         if let LeadershipChange::TableZones(name, Some(_)) = change {
             self.leader()
                 .expect("it leads the system group")
@@ -204,7 +189,7 @@ impl System {
         let reached = replication.reached(groups.now);
         let see = |peer| replication.see(peer, &reached, groups.now);
         let me = known.place_of(&groups.context.node_id);
-        let list = lead.without_node(&known, node_id, me, groups.grows(), see);
+        let list = lead.without_node(&known, node_id, me, see);
         list?.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }
 }
@@ -228,9 +213,7 @@ impl NodeList {
         if let Some(known) = known {
             let [here, there] = [&**known, &joined.topology];
             if here.cluster_id == there.cluster_id && !joined.founded {
-                if groups.grows() {
-                    self.adopt(groups, &joined.topology);
-                }
+                self.adopt(groups, &joined.topology);
                 return Ok(AdminAnswer::Accepted);
             }
             let [here, there] = [here, there].map(|list| u128::from_be_bytes(list.cluster_id));
@@ -307,30 +290,23 @@ impl NodeList {
         told: (u64, u64),
         json: &[u8],
     ) {
-        if !groups.gossips_nodes() {
+        if !groups.me().is_first_shard() {
             return;
         }
         let Some(known) = groups.replication.as_deref().and_then(|r| r.topology()).cloned() else {
             return;
         };
-        let (nodes, mark) = told;
+        let (_, mark) = told;
         let list = |list: &Topology| MemberStep::Topology {
             nodes: list.nodes.len() as u64,
             mark: list.mark(),
             json: list.to_json(),
         };
-        let mine = known.nodes.len() as u64;
         let answer = if json.is_empty() {
-            match mark {
-                0 if nodes > mine => {
-                    Some(MemberStep::Topology { nodes: mine, mark: known.mark(), json: Vec::new() })
-                }
-                0 => (nodes < mine).then(|| list(&known)),
-                _ => (mark != known.mark()).then(|| list(&known)),
-            }
+            (mark != known.mark()).then(|| list(&known))
         } else if let Ok(heard) = Topology::from_json(json) {
             self.adopt(groups, &heard);
-            let all = known.merged(&heard).ok().filter(|all| mark != 0 && *all != heard);
+            let all = known.merged(&heard).ok().filter(|all| *all != heard);
             all.map(|all| list(&all))
         } else {
             // Ignore a list that this release cannot read.

@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 256;
 type Page<T> = (Vec<T>, Option<u64>);
 
 /// Visits the led partitions of `tables`, or of all if there are none. `visit` returns the bytes that it has added.
-/// Without `from`, the caller is a release that cannot continue, and gets everything or an error.
+/// Without `from`, the caller is a client of release 0.5.0 that cannot continue, and gets everything or an error.
 fn walk(
     groups: &mut Groups,
     tables: &[u64],

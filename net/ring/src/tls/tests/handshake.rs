@@ -20,7 +20,7 @@ use crate::tls::NodeTls;
 use crate::tls::handshaker::{
     Adopted, Arrival, Dial, HANDSHAKES_MAX, Handshaker, HandshakerPlan, Mailbox, Port, PortKind,
 };
-use crate::tls::{ClientTls, Records, Refusal, Role, TlsError, TlsFiles, shake};
+use crate::tls::{ClientTls, Records, Role, TlsError, TlsFiles, TlsRefusal, shake};
 use forebay_client::{Client, ClientConfig, ClientError};
 
 /// What a client with these files would dial with, right or wrong.
@@ -85,7 +85,7 @@ impl Front {
         }
     }
 
-    async fn counted(&self, refusal: Refusal) -> u64 {
+    async fn counted(&self, refusal: TlsRefusal) -> u64 {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
             let count = self.tls.refusals().get(refusal);
@@ -130,11 +130,15 @@ async fn every_wrong_certificate_of_a_dialer_is_refused_by_name_and_counted() {
         ..stranger.issue("client", "client.x", Time::Now)
     };
     for (files, refusal, words) in [
-        (foreign, Refusal::UnknownAuthority, "another authority"),
-        (authority.issue("old", "client.x", Time::Past), Refusal::Expired, "expired"),
-        (authority.issue("new", "client.x", Time::Future), Refusal::NotYetValid, "not valid yet"),
-        (authority.issue("host", "example.org", Time::Now), Refusal::WrongRole, "another role"),
-        (authority.issue("bare", "client", Time::Now), Refusal::WrongRole, "another role"),
+        (foreign, TlsRefusal::UnknownAuthority, "another authority"),
+        (authority.issue("old", "client.x", Time::Past), TlsRefusal::Expired, "expired"),
+        (
+            authority.issue("new", "client.x", Time::Future),
+            TlsRefusal::NotYetValid,
+            "not valid yet",
+        ),
+        (authority.issue("host", "example.org", Time::Now), TlsRefusal::WrongRole, "another role"),
+        (authority.issue("bare", "client", Time::Now), TlsRefusal::WrongRole, "another role"),
     ] {
         let front = Front::open(NodeTls::read(&node).unwrap());
         let told = dial(front.native, client_of(&files)).await.unwrap_err();
@@ -151,7 +155,7 @@ async fn every_wrong_certificate_of_a_dialer_is_refused_by_name_and_counted() {
         let files = authority.issue("dialer", name, Time::Now);
         if role != Role::Node {
             assert!(dial(front.peer, client_of(&files)).await.is_err());
-            assert_eq!(front.counted(Refusal::WrongRole).await, 1);
+            assert_eq!(front.counted(TlsRefusal::WrongRole).await, 1);
         }
         dial(front.native, client_of(&files)).await.unwrap();
         assert_eq!(front.tls.refusals().handshakes(), 1);
@@ -166,12 +170,12 @@ async fn a_node_with_a_wrong_certificate_is_not_believed_by_those_who_dial_it() 
     let (authority, stranger) = (Authority::new(), Authority::new());
     let client = authority.client();
     for (serving, refusal) in [
-        (stranger.node("a"), Refusal::UnknownAuthority),
+        (stranger.node("a"), TlsRefusal::UnknownAuthority),
         // As if another service of the same authority listened there.
-        (authority.node("b"), Refusal::WrongRole),
+        (authority.node("b"), TlsRefusal::WrongRole),
     ] {
         let front = match refusal {
-            Refusal::WrongRole => {
+            TlsRefusal::WrongRole => {
                 let files = authority.issue("c", "client.c", Time::Now);
                 serving.replace_unchecked(&files);
                 Front::open(serving)
@@ -181,7 +185,7 @@ async fn a_node_with_a_wrong_certificate_is_not_believed_by_those_who_dial_it() 
         let told = dial(front.native, client.records()).await.unwrap_err();
         assert!(told.contains(refusal.words()), "{told}");
         // It is told, too.
-        assert_eq!(front.counted(Refusal::RefusedByPeer).await, 1);
+        assert_eq!(front.counted(TlsRefusal::RefusedByPeer).await, 1);
     }
 }
 
@@ -193,7 +197,7 @@ async fn a_dialer_without_a_certificate_is_refused() {
     let records = Records::dialing(anonymous(&files));
     let told = dial(front.native, records).await.unwrap_err();
     assert!(told.contains("no certificate"), "{told}");
-    assert_eq!(front.counted(Refusal::NoCertificate).await, 1);
+    assert_eq!(front.counted(TlsRefusal::NoCertificate).await, 1);
 }
 
 #[tokio::test]
@@ -201,7 +205,7 @@ async fn a_plain_client_is_told_that_the_port_speaks_tls() {
     let front = Front::open(Authority::new().node("a"));
     let error = Client::connect(front.native, ClientConfig::default()).await.unwrap_err();
     assert!(error.to_string().contains("this port speaks TLS"), "{error}");
-    assert!(front.counted(Refusal::NotTls).await >= 1);
+    assert!(front.counted(TlsRefusal::NotTls).await >= 1);
 }
 
 #[tokio::test]
@@ -261,7 +265,7 @@ async fn half_handshakes_that_take_all_seats_make_room_for_a_client() {
     let mut half = TcpStream::connect(front.native).await.unwrap();
     half.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
     drop(half);
-    assert_eq!(front.counted(Refusal::BrokenOff).await, 1);
+    assert_eq!(front.counted(TlsRefusal::BrokenOff).await, 1);
     let mut slow = Vec::new();
     for _ in 0..HANDSHAKES_MAX {
         let mut stream = TcpStream::connect(front.native).await.unwrap();
@@ -271,8 +275,8 @@ async fn half_handshakes_that_take_all_seats_make_room_for_a_client() {
     dial(front.native, authority.client().records()).await.unwrap();
     let Arrival::Connection(adopted) = front.arrival() else { panic!() };
     assert_eq!((name_of(&adopted), adopted.listener, adopted.dialed), (Some("test"), 0, None));
-    assert_eq!(front.counted(Refusal::TooManyHandshakes).await, 1);
-    assert_eq!(front.tls.refusals().get(Refusal::BrokenOff), 1);
+    assert_eq!(front.counted(TlsRefusal::TooManyHandshakes).await, 1);
+    assert_eq!(front.tls.refusals().get(TlsRefusal::BrokenOff), 1);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use super::authority::Authority;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::tls::Records;
 use crate::tls::layer::Layer;
-use crate::tls::{NodeTls, Refusal};
+use crate::tls::{NodeTls, TlsRefusal};
 
 const CONN: ConnId = ConnId { slot: 3, generation: 7 };
 const NOW: Nanos = Nanos(1);
@@ -176,7 +176,7 @@ fn an_open_connection_outlives_a_new_ca_and_ends_with_its_own() {
         shell.turn();
         assert!(shell.closed);
         assert_eq!(shell.machine.heard, b"trusted");
-        assert_eq!(shell.tls.refusals().get(Refusal::UnknownAuthority), 1);
+        assert_eq!(shell.tls.refusals().get(TlsRefusal::UnknownAuthority), 1);
     }
 }
 
@@ -200,7 +200,7 @@ fn a_bad_record_is_counted_told_and_ends_the_connection_without_a_plain_byte() {
     shell.hear_sealed(&sealed);
     shell.turn();
     assert_eq!(shell.machine.heard, b"good");
-    assert_eq!(shell.tls.refusals().get(Refusal::BadRecord), 1);
+    assert_eq!(shell.tls.refusals().get(TlsRefusal::BadRecord), 1);
     // The reply is nobody's any more, and its buffer is back.
     assert_eq!(shell.machine.returned, 1);
     assert!(shell.closed);

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::authority::Authority;
 use crate::machine::SendBuf;
 use crate::tls::{RecordError, Records};
-use crate::tls::{Refusal, Role};
+use crate::tls::{Role, TlsRefusal};
 
 /// Both ends of a connection, and what each has been delivered.
 struct Pair {
@@ -119,7 +119,7 @@ proptest! {
         sealed[at] ^= 1 << bit;
         pair.wire[1] = sealed;
         match pair.carry(&[piece]) {
-            Err(error) => prop_assert_eq!(error.refusal(), Refusal::BadRecord),
+            Err(error) => prop_assert_eq!(error.refusal(), TlsRefusal::BadRecord),
             // A length that grew: the rest of the record never comes.
             Ok(()) => prop_assert!((3..5).contains(&at)),
         }
@@ -129,7 +129,7 @@ proptest! {
             let told = std::mem::take(&mut pair.wire[0]);
             prop_assert!(!told.is_empty());
             let error = pair.receive(0, &told).unwrap_err();
-            prop_assert_eq!(error.refusal(), Refusal::RefusedByPeer);
+            prop_assert_eq!(error.refusal(), TlsRefusal::RefusedByPeer);
         }
     }
 }
@@ -162,11 +162,11 @@ fn plain_text_is_told_from_tls_by_its_first_byte() {
     let request = forebay_core::message::DescribeNodeRequest { protocol_version: 1 };
     crate::frame::append(&mut frame, 1, &request);
     let error = serving.receive(&frame, &mut Vec::new(), |_| panic!()).unwrap_err();
-    assert_eq!(error.refusal(), Refusal::NotTls);
+    assert_eq!(error.refusal(), TlsRefusal::NotTls);
     let mut dialing = authority.client().records();
     dialing.receive(&[], &mut Vec::new(), |_| panic!()).unwrap();
     let error = dialing.receive(&frame, &mut Vec::new(), |_| panic!()).unwrap_err();
-    assert_eq!(error.refusal(), Refusal::NotTls);
+    assert_eq!(error.refusal(), TlsRefusal::NotTls);
 }
 
 #[test]

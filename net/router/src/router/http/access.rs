@@ -8,11 +8,11 @@ use forebay_dynamodb::http::{Request, Response};
 use forebay_dynamodb::{Call, Options};
 
 use super::super::Router;
-use crate::access_keys::{AccessCache, SIGNALLED_POLL_NANOS, Update, is_settled};
+use crate::access_keys::{AccessCache, SIGNALLED_POLL_NANOS, is_settled};
 use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame::Frame;
 
-/// The polling interval while a MemDS server has news, or does not signal changes.
+/// The polling interval while a MemDS server has news, or has no list yet.
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The polling interval until the first list of keys has arrived.
 const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
@@ -43,7 +43,7 @@ impl Access {
     }
 
     pub(in crate::router) fn has_keys(&self) -> bool {
-        self.cache.has_list()
+        self.cache.revision().is_some()
     }
 
     /// How long ago the system group's leader last confirmed the keys. None without keys.
@@ -60,17 +60,6 @@ impl Access {
         }
         let key = self.verifier.verify(&request, (self.unix_seconds)())?;
         Call::signed(request, options, key)
-    }
-}
-
-fn apply(update: &Update, verifier: &mut Verifier) {
-    match update {
-        Update::Keys(keys) => *verifier = Verifier::new(keys),
-        Update::List(entries) => {
-            *verifier = Verifier::default();
-            verifier.apply(entries);
-        }
-        Update::Changes(changes) => verifier.apply(changes),
     }
 }
 
@@ -118,17 +107,16 @@ impl Router {
             access.poll_at = self.now;
         }
         if let Some(update) = update {
-            apply(&update, &mut access.verifier);
+            access.verifier.apply(&update);
             self.context.metrics.access_keys.set(access.verifier.key_count() as u64);
             if self.http.worker.is_some() {
-                self.http.offload(
-                    0,
-                    move |state| apply(&update, &mut state.verifier),
-                    |_, (), _| {},
-                );
+                self.http.offload(0, move |state| state.verifier.apply(&update), |_, (), _| {});
             }
         }
-        self.http.options.accepts_encryption =
-            self.http.access.as_ref().is_some_and(|it| it.is_dev || it.cache.drives_encrypted());
+        self.http.options.accepts_encryption = self
+            .http
+            .access
+            .as_ref()
+            .is_some_and(|it| it.is_dev || it.cache.follower.drives_encrypted());
     }
 }

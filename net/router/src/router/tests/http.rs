@@ -1,12 +1,39 @@
 //! The DynamoDB API among simulated shards: constant work, outcomes, deadlines and memory.
 
-use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights};
+use forebay_core::message::ArchivedAdminRequest;
+use forebay_dynamodb::auth::{
+    AccessAnswer, AccessKey, AccessList, AccessPage, Change, Entry, Grants, KeyInfo, Rights,
+};
 
-use super::world::{MILLI, World};
-use crate::admin::KeyList;
+use super::world::{MILLI, Memds, World};
+use crate::admin::{AdminAnswer, AdminCommand, KeyCommand};
+use crate::frame::Frame;
 use crate::router::http::access::Access;
 use crate::router::http::connection::{IDLE_NANOS, TRANSFER_NANOS};
 use crate::router::http::worker::{Jobs, Worker};
+
+/// An access list with this key, or with its tombstone.
+pub(super) fn access_list(revision: u64, key: &AccessKey, exists: bool) -> AccessList {
+    let (mut list, entry) = (AccessList::default(), Entry::Key(key.clone(), Grants::default()));
+    list.apply(Change { name: entry.name(), revision, entry: exists.then(|| entry.into()) });
+    list
+}
+
+/// The server's response to a poll for access keys.
+pub(super) fn access_page(server: &Memds, poll: &Frame<'_>) -> AdminAnswer {
+    let command =
+        AdminCommand::from_json(&poll.message::<ArchivedAdminRequest<'_>>().unwrap().command);
+    match (command.unwrap(), &server.access) {
+        (
+            AdminCommand::Keys(KeyCommand::Fetch { after: Some(after), .. }),
+            Some((list, drives_encrypted)),
+        ) => {
+            let page = AccessPage { drives_encrypted: *drives_encrypted, ..list.page(after) };
+            AdminAnswer::Access(AccessAnswer::Page(page))
+        }
+        _ => AdminAnswer::Refused(String::new()),
+    }
+}
 
 pub(super) fn put(table: &str, id: u64) -> Vec<u8> {
     let body =
@@ -178,18 +205,12 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage_unless_the_
         world.take_statuses(conn)
     };
     assert_eq!(statuses(&mut world), [503; 3], "without a list, no key is called unknown");
-    let publish = |world: &mut World, revision, keys| {
-        world.memds[1].keys = Some(KeyList {
-            revision,
-            age_millis: 0,
-            keys: Some(keys),
-            remaining: None,
-            drives_encrypted: revision == 2,
-        });
+    let publish = |world: &mut World, revision, exists| {
+        world.memds[1].access = Some((access_list(revision, &key, exists), revision == 2));
         world.run_for(260 * MILLI);
         assert_eq!(world.router.http.options.accepts_encryption, revision == 2);
     };
-    publish(&mut world, 1, vec![key.clone()]);
+    publish(&mut world, 1, true);
     let polls = world.memds[0].polls;
     assert_eq!(statuses(&mut world), [200, 400, 200]);
     assert_eq!(
@@ -200,9 +221,9 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage_unless_the_
     world.send_http(conn, large_put(2));
     run_jobs(&mut world, &mut jobs);
     assert_eq!(world.take_statuses(conn), [400], "the worker checks signatures too");
-    publish(&mut world, 2, Vec::new());
+    publish(&mut world, 2, false);
     assert_eq!(statuses(&mut world), [400, 400, 200]);
-    publish(&mut world, 3, vec![key]);
+    publish(&mut world, 3, true);
     (0..2).for_each(|server| world.stop_memds(server));
     world.run_for(60_000 * MILLI);
     assert_eq!(statuses(&mut world), [200, 400, 200]);
@@ -219,11 +240,11 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage_unless_the_
 }
 
 #[test]
-fn access_keys_are_polled_once_a_second_only_if_both_servers_signal_changes() {
+fn access_keys_are_polled_once_a_second_once_both_servers_have_a_list() {
     let mut world = World::new(5, 3, 1, None);
     world.router.http.access = Some(Access::new(|| 0));
     for (server, expected) in [(0, 16), (1, 4)] {
-        world.memds[server].has_access_list = true;
+        world.memds[server].access = Some(Default::default());
         world.run_for(1000 * MILLI);
         let polls = world.memds[0].polls;
         world.run_for(4000 * MILLI);

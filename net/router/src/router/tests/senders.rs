@@ -9,7 +9,7 @@ use super::*;
 use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame;
 use crate::rights::{Enforcement, Limit, Policy, RightsCommand};
-use crate::router::refusal::Refusal;
+use crate::router::refusal::RouterRefusal;
 
 /// What the world's nodes know of identities.
 #[derive(Default)]
@@ -66,18 +66,18 @@ impl Guard {
         }
         if frame.kind == Kind::DescribeTable as u16 && self.loading > 0 {
             self.loading -= 1;
-            let refusal = Refusal::constant(ErrorCode::Overloaded, TABLES_LOADING);
+            let refusal = RouterRefusal::constant(ErrorCode::Overloaded, TABLES_LOADING);
             let error = (&refusal.reply(), ErrorCause::TablesLoading.into());
             frame::append_error(out, frame.correlation, error);
             return false;
         }
         if frame.kind == Kind::Put as u16 && std::mem::take(&mut self.stops) {
-            frame::append(out, 0, &Refusal::constant(ErrorCode::ShuttingDown, "").reply());
+            frame::append(out, 0, &RouterRefusal::constant(ErrorCode::ShuttingDown, "").reply());
             return false;
         }
         let is_unstamped_delete = frame.kind == Kind::Delete as u16 && envelope.stamp.is_none();
         if self.is_electing && (frame.kind == Kind::Put as u16 || is_unstamped_delete) {
-            let refusal = Refusal::constant(ErrorCode::NotLeader, "").retry_after(20 * MILLI);
+            let refusal = RouterRefusal::constant(ErrorCode::NotLeader, "").retry_after(20 * MILLI);
             frame::append(out, frame.correlation, &refusal.reply());
             return false;
         }

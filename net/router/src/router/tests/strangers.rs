@@ -1,8 +1,7 @@
 //! What clients without a valid signature can take from the others.
 
-use super::http::{add_worker, put, run_jobs, signed_request};
+use super::http::{access_list, add_worker, put, run_jobs, signed_request};
 use super::world::{MILLI, World};
-use crate::admin::KeyList;
 use crate::router::http::access::Access;
 use crate::router::http::worker::Jobs;
 
@@ -11,14 +10,7 @@ fn secured() -> (World, Jobs) {
     let (mut world, (_, key, unix_seconds)) = (World::new(5, 3, 1, None), signed_request());
     world.router.http.access = Some(Access::new(unix_seconds));
     let jobs = add_worker(&mut world);
-    let keys = Some(vec![key]);
-    world.memds[1].keys = Some(KeyList {
-        revision: 1,
-        age_millis: 0,
-        keys,
-        remaining: None,
-        drives_encrypted: false,
-    });
+    world.memds[1].access = Some((access_list(1, &key, true), false));
     world.run_for(300 * MILLI);
     (world, jobs)
 }

@@ -25,11 +25,10 @@ use forebay_core::message::{
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus, split_evenly};
-use forebay_dynamodb::auth::AccessAnswer;
+use forebay_dynamodb::auth::AccessList;
 
 use super::super::*;
 use super::reply::{Reply, say, say_consumed};
-use crate::admin::{AdminAnswer, KeyList};
 use crate::frame::{self, Frame, FrameSerializer, Inbox, SIGN_OF_LIFE};
 
 pub(super) const TABLE: u64 = 7;
@@ -81,11 +80,9 @@ pub(super) struct Memds {
     pub(super) records: Vec<Partition>,
     pub(super) questions: u64,
     pub(super) frames: u64,
-    /// What it answers to polls for access keys, and how many it has got.
-    pub(super) keys: Option<KeyList>,
+    /// Its access list, whether that calls the drives encrypted, and how many polls for it have arrived.
+    pub(super) access: Option<(AccessList, bool)>,
     pub(super) polls: u64,
-    /// It responds with an empty access list instead, as a server that signals changes.
-    pub(super) has_access_list: bool,
 }
 
 /// Which Puts the shards refuse.
@@ -467,13 +464,7 @@ impl World {
                 }
                 End::Memds(server) if kind == Kind::Admin as u16 => {
                     self.memds[server].polls += 1;
-                    let keys = self.memds[server].keys.clone();
-                    let answer = match self.memds[server].has_access_list {
-                        true => AdminAnswer::Access(AccessAnswer::Page(Default::default())),
-                        false => {
-                            keys.map_or(AdminAnswer::Refused(String::new()), AdminAnswer::Keys)
-                        }
-                    };
+                    let answer = super::http::access_page(&self.memds[server], &frame);
                     let answer = serde_json::to_vec(&answer).unwrap();
                     frame::append(&mut out, correlation, &AdminReply { answer: &answer });
                 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use forebay_archive::{Archive, ClusterId};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::{AccessAnswer, AccessList, Entry, Follower};
-use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand, KeyList};
+use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_services::host::sleep;
 
 use super::report::Report;
@@ -29,13 +29,8 @@ pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
     loop {
         let revision = stored.filter(|(_, at)| at.elapsed() < REWRITE_INTERVAL).map(|it| it.0);
         let (after, asked_at) = (follower.after(), Nanos(started.elapsed().as_nanos() as u64));
-        let fetch = AdminCommand::Keys(KeyCommand::Fetch { revision, after: Some(after) });
+        let fetch = AdminCommand::Keys(KeyCommand::Fetch { revision: None, after: Some(after) });
         let result = match ask_leader(&cluster, &fetch).await {
-            Ok(AdminAnswer::Keys(KeyList { revision, keys: Some(keys), .. })) => {
-                let result = archive.folder(id).put_access_keys(revision, &keys).await;
-                stored = result.is_ok().then(|| (revision, Instant::now()));
-                result.map_err(|error| error.to_string())
-            }
             Ok(AdminAnswer::Access(AccessAnswer::Page(page))) => {
                 let is_changed = follower.take(page, asked_at, asked_at).is_some();
                 match follower.list() {
@@ -49,9 +44,6 @@ pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
                     _ => Ok(()),
                 }
             }
-            Ok(AdminAnswer::Keys(KeyList { remaining: Some(_), .. })) => {
-                Err(KEY_MISSING.to_owned())
-            }
             Ok(AdminAnswer::Refused(reason)) => Err(reason),
             Ok(_) => Ok(()),
             Err(error) => Err(error.message),
@@ -64,7 +56,7 @@ pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
     }
 }
 
-/// The policies come first, so that no key is archived without them. The keys that seal sessions are never archived,
+/// The keys that seal sessions are never archived,
 /// and tags are archived with their tables. All tombstones are, because their number shows whether any were dropped.
 async fn put_list(
     archive: &Archive,
@@ -75,6 +67,5 @@ async fn put_list(
         it.name != Entry::SESSION_KEYS && !matches!(it.entry.as_deref(), Some(Entry::Tags(_)))
     });
     let changes = Vec::from_iter(changes);
-    archive.folder(id).put_access_list(list.revision(), &changes).await?;
-    archive.folder(id).put_access_keys(list.revision(), &list.undeniable_keys()).await
+    archive.folder(id).put_access_list(list.revision(), &changes).await
 }

@@ -14,14 +14,12 @@ use std::time::Duration;
 use forebay_archive::{Archive, Bucket, ClusterId};
 use forebay_net::admin::{ClusterArchive, retired_name};
 use forebay_services::archiver::{
-    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, VerificationTask, Verifier,
-    claiming, flush_deleted,
+    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, Verifier, claiming, flush_deleted,
 };
 use forebay_services::backup::restore::serve_restores;
 use forebay_services::backup::tasks::serve_tasks;
-use forebay_services::backup::{Access, SystemClient, of_archive, on_thread, serve_calls};
+use forebay_services::backup::{Access, SystemClient, serve_calls};
 use forebay_services::host::sleep;
-use forebay_services::scheduler::Job;
 use futures_util::future::select;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -282,16 +280,8 @@ async fn verify(
         target.maintenance_options(),
         target.node_id,
     );
-    let verify = async |task: VerificationTask, job: Job| {
-        let job = job.for_thread();
-        let work = on_thread(&target.access, async move |archive: Archive| {
-            let job = job(archive.runtime());
-            task.run(archive, job).await.map_err(of_archive)
-        });
-        work.await.map_err(|error| error.message)
-    };
     tokio::select! {
-        () = verifier.run(verify) => {}
+        () = verifier.run() => {}
         () = every_interval(|| report.set_problem("verification", verifier.last_error())) => {}
         _ = stop => {}
     }

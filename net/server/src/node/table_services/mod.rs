@@ -31,7 +31,7 @@ use forebay_net::node::plan::JobPlan;
 use forebay_net::node::{Node, cores, log_span};
 use forebay_services::host::{runtime, sleep};
 use forebay_services::{
-    Coordinator, CoordinatorOptions, Pump, PumpOptions, Recovery, RecoveryOptions,
+    Coordinator, CoordinatorOptions, Pump, PumpOptions, RecoveryOptions, TransactionRecovery,
 };
 use tokio::sync::oneshot;
 
@@ -128,7 +128,8 @@ async fn run(
     let (shards, runtime) = (Rc::new(shards), runtime());
     shards.refresh().await;
     let pump = Pump::new(shards.clone(), Rc::clone(&runtime), options);
-    let recovery = Recovery::new(shards.clone(), Rc::clone(&runtime), RecoveryOptions::default());
+    let recovery =
+        TransactionRecovery::new(shards.clone(), Rc::clone(&runtime), RecoveryOptions::default());
     let coordinator = Coordinator::new(shards.clone(), runtime, CoordinatorOptions::default());
     let once = async |has_work: fn(&ShardMetrics) -> bool, interval| {
         while !metrics.iter().any(|shard| has_work(shard)) {

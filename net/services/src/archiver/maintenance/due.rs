@@ -64,12 +64,9 @@ impl MaintenanceOptions {
         }
     }
 
-    pub(super) fn job(&self, table: &str, shares_tasks: bool) -> JobSpec {
+    pub(super) fn job(&self, table: &str) -> JobSpec {
         let bytes_per_second = self.bytes_per_second;
-        let budget = match shares_tasks {
-            true => Budget::Light { bytes_per_second, steps_max: COORDINATED_MAX },
-            false => Budget::Node { bytes_per_second },
-        };
+        let budget = Budget::Light { bytes_per_second, steps_max: COORDINATED_MAX };
         JobSpec { deadline: Some(DEADLINE), ..JobSpec::new(JobKind::VerifyArchive, table, budget) }
     }
 }

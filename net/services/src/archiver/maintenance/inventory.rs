@@ -2,7 +2,6 @@
 //! backup explains.
 
 use forebay_archive::Error;
-use forebay_core::archive::ArchiveCommand;
 
 use super::Maintenance;
 
@@ -35,10 +34,9 @@ impl Maintenance {
             return Ok(());
         }
         self.note_unexplained().await?;
-        let Ok(state) = self.cluster.ask(ArchiveCommand::Describe).await else { return Ok(()) };
         let mut backups = 0;
         for folder in [&cluster].into_iter().chain(&self.adopted) {
-            backups += archive.backups_of(*folder).update_catalog(state.catalogs_backups).await?;
+            backups += archive.backups_of(*folder).update_catalog().await?;
         }
         last.backups_due_round = last.round + 1 + backups / BACKUPS_PER_ROUND;
         Ok(())

@@ -20,9 +20,6 @@ impl Maintenance {
     ) -> Result<(), Error> {
         let (archive, cluster) = (&self.archive, self.cluster.id());
         let mut result = archive.backups_of(cluster).finish_deletions().await;
-        if !self.shares_tasks.get() {
-            return result;
-        }
         let folder = archive.folder(cluster);
         let owners = folder.owners().await?;
         let pins = if owners.is_empty() { Ok(Vec::new()) } else { folder.pin_statuses().await };

@@ -28,10 +28,7 @@ impl Maintenance {
         mut ids: BTreeSet<u64>,
         heartbeats: &Heartbeats,
     ) -> Result<(), Error> {
-        let remembered = match self.shares_tasks.get() {
-            true => self.cluster.remember(BTreeMap::new()).await.ok(),
-            false => None,
-        };
+        let remembered = self.cluster.remember(BTreeMap::new()).await.ok();
         let unknown = remembered
             .iter()
             .flat_map(Remembered::tables)
@@ -100,12 +97,11 @@ impl Maintenance {
 
     /// Between two rounds, so that a new table is remembered soon.
     pub(super) async fn read_new_tables(&self) -> Result<(), Error> {
-        if !self.shares_tasks.get()
-            || !self
-                .cluster
-                .ask(ArchiveCommand::Describe)
-                .await
-                .is_ok_and(|it| it.generation != self.generation.get())
+        if !self
+            .cluster
+            .ask(ArchiveCommand::Describe)
+            .await
+            .is_ok_and(|it| it.generation != self.generation.get())
         {
             return Ok(());
         }

@@ -42,8 +42,8 @@ use super::ahead::AheadWatch;
 use super::retention::{expire, expire_folder};
 use super::time::ClusterTime;
 use crate::archiver::{Coordinator, Shards, SnapshotPolicy};
-use verifier::metered;
-pub use verifier::{VerificationTask, Verifier};
+pub use verifier::Verifier;
+use verifier::{VerificationTask, metered};
 
 /// Searches for new tables and for timestamps in the future in each index interval: by default, one for each segment.
 const AHEAD_ROUNDS: u32 = 6;
@@ -120,7 +120,6 @@ pub struct Maintenance {
     unverified: Queue,
     unexpired: Queue,
     abandoned: Queue,
-    shares_tasks: Cell<bool>,
     pins: RefCell<Vec<PinStatus>>,
     /// See [`forebay_archive::Backups::unexplained`].
     unexplained: RefCell<Vec<String>>,
@@ -162,7 +161,6 @@ impl Maintenance {
             unverified,
             unexpired,
             abandoned: Queue::default(),
-            shares_tasks: Cell::default(),
             pins: RefCell::default(),
             unexplained: RefCell::default(),
             vanished: RefCell::default(),
@@ -288,36 +286,26 @@ impl Maintenance {
     }
 
     fn coordinator(&self, table: &ArchivedTable) -> Coordinator {
-        Coordinator::new(
-            Rc::clone(&self.cluster),
-            self.options.job(table.name(), self.shares_tasks.get()),
-        )
+        Coordinator::new(Rc::clone(&self.cluster), self.options.job(table.name()))
     }
 
     async fn verify(&self, table: ArchivedTable, view: Rc<TableView>) -> Result<(), Error> {
         let task = VerificationTask::new(table.key, &view, &self.options, &*self.time);
-        let coordinator = self.coordinator(&table);
-        let verified = match self.shares_tasks.get() {
-            true => task.coordinate(&self.archive, &coordinator).await,
-            false => task.run(self.archive.clone(), coordinator.job).await,
-        };
+        let verified = task.coordinate(&self.archive, &self.coordinator(&table)).await;
         self.verified.borrow_mut().insert(table.key.id);
         verified
     }
 
     async fn expire(&self, table: ArchivedTable, view: Rc<TableView>) -> Result<(), Error> {
         let (coordinator, TableKey { cluster, id }) = (self.coordinator(&table), table.key);
-        if self.is_leaving(&table) && self.cluster.shares_tasks().await? {
+        if self.is_leaving(&table) {
             self.cluster.remember(Remembered::changes(id, None, None).into()).await?;
         }
-        let work = self
-            .shares_tasks
-            .get()
-            .then(|| coordinator.work(&self.archive, cluster, Owner::Expiry(id)));
+        let work = coordinator.work(&self.archive, cluster, Owner::Expiry(id));
         let archive =
             metered(self.archive.clone(), coordinator.job, view.verification_bytes(false));
         let expired =
-            expire(&archive, &table, self.options.retention_of(&table), work.as_ref()).await;
+            expire(&archive, &table, self.options.retention_of(&table), Some(&work)).await;
         self.outdated.borrow_mut().insert(table.key.id);
         expired
     }

@@ -63,7 +63,6 @@ impl Maintenance {
     /// Marks the tables whose definitions have changed, and returns the nodes' reports.
     async fn follow_catalog(&self) -> Option<Vec<ArchiverReport>> {
         let state = self.cluster.ask(ArchiveCommand::Describe).await.ok()?;
-        self.shares_tasks.set(state.shares_tasks);
         let unchanged = self.cluster.unchanged_tables(self.generation.get(), state.generation);
         if let Some(unchanged) = unchanged.await.ok()? {
             let known = self.known.borrow();

@@ -1,7 +1,7 @@
 //! Does the verifications, and with them the snapshots, that maintenance requests of one node.
 //!
 //! A request stays in the archive until its work is done, so a new leader of the system group interrupts nothing.
-//! The node only coordinates, once the cluster shares tasks.
+//! The node only coordinates: all nodes share the work.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,18 +14,16 @@ use futures_util::future::join;
 
 use super::MaintenanceOptions;
 use crate::archiver::time::ClusterTime;
-use crate::archiver::{Coordinator, Shards, VerifyOptions, verify, verify_with};
+use crate::archiver::{Coordinator, Shards, VerifyOptions, verify_with};
 use crate::runtime::scheduler::{Job, JobSet};
 
-/// One verification, which any thread can run.
+/// One verification of a table.
 #[derive(Clone, Copy, Debug)]
-pub struct VerificationTask {
+pub(super) struct VerificationTask {
     table: TableKey,
     options: VerifyOptions,
     /// About what it downloads.
     pub(super) bytes: u64,
-    /// The cluster's time.
-    now_micros: u64,
 }
 
 impl VerificationTask {
@@ -35,23 +33,15 @@ impl VerificationTask {
         options: &MaintenanceOptions,
         time: &dyn Runtime,
     ) -> VerificationTask {
-        let now_micros = time.now_micros();
-        let options = options.verify_options(view, now_micros);
+        let options = options.verify_options(view, time.now_micros());
         VerificationTask {
             table,
             options,
             bytes: view.verification_bytes(options.reads_everything),
-            now_micros,
         }
     }
 
-    /// Verifies at the job's rate, and stores the result.
-    pub async fn run(self, mut archive: Archive, job: Job) -> Result<(), Error> {
-        ClusterTime::install(&mut archive).set(self.now_micros);
-        verify(&metered(archive, job, self.bytes), self.table, self.options).await.map(drop)
-    }
-
-    /// The same, with all nodes for whatever is large.
+    /// Verifies at the job's rate, with all nodes for whatever is large, and stores the result.
     pub(super) async fn coordinate(
         self,
         archive: &Archive,
@@ -109,9 +99,9 @@ impl Verifier {
         Verifier { archive, time, cluster, options, node, errors: RefCell::default() }
     }
 
-    /// Never returns. `work` runs a task, best on a thread of its own; the scheduler limits how many run at once.
-    pub async fn run(&self, work: impl AsyncFn(VerificationTask, Job) -> Result<(), String>) {
-        let (tables, work) = (JobSet::default(), &work);
+    /// Never returns.
+    pub async fn run(&self) {
+        let tables = &JobSet::default();
         let search = async {
             loop {
                 // The pump reports a failing store.
@@ -128,7 +118,7 @@ impl Verifier {
             }
         };
         let serve = tables.run(|table| async move {
-            match self.verify(table, work).await {
+            match self.verify(table).await {
                 Ok(()) => self.errors.borrow_mut().remove(&table),
                 Err(error) => self.errors.borrow_mut().insert(table, error),
             };
@@ -142,28 +132,18 @@ impl Verifier {
         self.errors.borrow().values().next().cloned()
     }
 
-    async fn verify(
-        &self,
-        id: u64,
-        work: &impl AsyncFn(VerificationTask, Job) -> Result<(), String>,
-    ) -> Result<(), String> {
+    async fn verify(&self, id: u64) -> Result<(), String> {
         let (key, text) = (TableKey { cluster: self.cluster.id(), id }, |it: Error| it.to_string());
         let table = self.archive.table(key).await.map_err(text)?;
-        let shares_tasks = self.cluster.shares_tasks().await.map_err(text)?;
-        let coordinator = Coordinator::new(
-            Rc::clone(&self.cluster),
-            self.options.job(table.name(), shares_tasks),
-        );
+        let coordinator =
+            Coordinator::new(Rc::clone(&self.cluster), self.options.job(table.name()));
         let step = coordinator.job.step(async {
             self.time.synchronize(&self.cluster).await.map_err(text)?;
             let view = self.archive.view(key).await.map_err(text)?;
             // Another node may have done it meanwhile.
             if self.options.due_micros(&view, self.time.now_micros()).is_some() {
                 let task = VerificationTask::new(key, &view, &self.options, &*self.time);
-                match shares_tasks {
-                    true => task.coordinate(&self.archive, &coordinator).await.map_err(text)?,
-                    false => work(task, coordinator.job.clone()).await?,
-                }
+                task.coordinate(&self.archive, &coordinator).await.map_err(text)?;
             }
             let request = Request::Verify { table: id, node: self.node };
             self.archive.folder(key.cluster).delete_request(request).await.map_err(text)

@@ -263,10 +263,8 @@ impl Pump {
         })?;
         let (key, name) =
             (TableKey { cluster: self.cluster.id(), id }, self.archive.store.name_at(micros));
-        let writes_outline = self.state.borrow().writes_outlines;
         // Without it, the index reads the segment.
-        let outline =
-            async { writes_outline && self.archive.put_outline(key, name, &body).await.is_ok() };
+        let outline = self.archive.put_outline(key, name, &body);
         let stored = async {
             self.store_definition(id, self.options.interval * DEFINITION_INTERVALS).await?;
             if let Some(changed_micros) = readings.iter().filter_map(|it| it.changed_micros).min() {

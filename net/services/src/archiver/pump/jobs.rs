@@ -107,7 +107,6 @@ impl Pump {
         let empty_page = |known| ArchiveCommand::Definitions { known, after: u64::MAX };
         let described = self.cluster.ask(known.map_or(ArchiveCommand::Describe, empty_page)).await;
         let described = described.map_err(|_| Failure::Stale)?;
-        self.state.borrow_mut().writes_outlines = described.shares_tasks;
         let current = described.generation;
         let unchanged = self.cluster.unchanged_tables(known, current).await;
         let Some(unchanged) = unchanged.map_err(|_| Failure::Stale)? else { return Ok(()) };

@@ -251,8 +251,6 @@ pub(super) struct State {
     pub(super) awake: BTreeSet<u64>,
     /// The catalog's, when it was last compared.
     pub(super) generation: Option<Generation>,
-    /// Cluster version 15 is active.
-    pub(super) writes_outlines: bool,
     pub(super) pulse: Pulse,
     /// A logical clock, which orders ticks, flushes, listings and replies.
     pub(super) round: u64,

@@ -18,8 +18,7 @@ const TOKEN: u64 = 7;
 
 struct System {
     world: Rc<World>,
-    /// None before cluster version 13.
-    claims: RefCell<Option<Claims>>,
+    claims: RefCell<Claims>,
     has_forked: Cell<bool>,
 }
 
@@ -41,7 +40,7 @@ impl Transport for System {
         let mut claims = self.claims.borrow_mut();
         match serde_json::from_slice::<Admin<ArchiveCommand>>(json).unwrap() {
             Admin::Archive(ArchiveCommand::Claim { checked, .. }) => {
-                claims.as_mut().unwrap().draw(TOKEN, self.world.next_micros(), checked);
+                claims.draw(TOKEN, self.world.next_micros(), checked);
             }
             Admin::Archive(ArchiveCommand::Fork { .. }) => self.has_forked.set(true),
             Admin::Archive(_) => {}
@@ -54,19 +53,20 @@ impl Transport for System {
             ancestors: Vec::new(),
             claims: Claims::default(),
         });
-        let state = ArchiveState { archive, claims: claims.clone(), ..ArchiveState::default() };
+        let state =
+            ArchiveState { archive, claims: Some(claims.clone()), ..ArchiveState::default() };
         let reply = Reply::Admin(serde_json::to_vec(&Admin::Archive(state)).unwrap());
         Box::pin(std::future::ready(Ok(reply)))
     }
 }
 
 /// A cluster, and a function that has it write a segment.
-fn cluster(
-    world: &Rc<World>,
-    claims: Option<Claims>,
-) -> (Rc<System>, impl Fn() -> Result<u64, Error>) {
-    let system =
-        Rc::new(System { world: world.clone(), claims: claims.into(), has_forked: false.into() });
+fn cluster(world: &Rc<World>) -> (Rc<System>, impl Fn() -> Result<u64, Error>) {
+    let system = Rc::new(System {
+        world: world.clone(),
+        claims: RefCell::default(),
+        has_forked: false.into(),
+    });
     let shards = Rc::new(Shards::new(FOLDER, system.clone(), world.clone()));
     let archive = claiming(Archive::new(world.clone(), world.clone()), shards);
     let path = format!("{FOLDER}/tables/1/log/1");
@@ -74,22 +74,9 @@ fn cluster(
 }
 
 #[test]
-fn a_copy_from_before_the_upgrade_keeps_out_of_a_claimed_folder() {
-    let world = Rc::new(World::new(1));
-    let (copy, write) = cluster(&world, None);
-    let (_, write_original) = cluster(&world, Some(Claims::default()));
-    write().unwrap();
-    write_original().unwrap();
-    assert!(write().unwrap_err().to_string().contains("finish-upgrade"));
-    copy.claims.replace(Some(Claims::default()));
-    assert!(write().is_err() && copy.has_forked.get());
-    write_original().unwrap();
-}
-
-#[test]
 fn a_copy_of_a_running_machine_forks_although_it_has_the_same_token() {
     let world = Rc::new(World::new(2));
-    let (system, write) = cluster(&world, Some(Claims::default()));
+    let (system, write) = cluster(&world);
     write().unwrap();
     let snapshot = system.claims.borrow().clone();
     write().unwrap();
@@ -100,8 +87,8 @@ fn a_copy_of_a_running_machine_forks_although_it_has_the_same_token() {
 #[test]
 fn a_copy_overwrites_no_rights_and_ends_no_transfer_of_its_original() {
     let world = Rc::new(World::new(4));
-    let (copy, _) = cluster(&world, Some(Claims::default()));
-    cluster(&world, Some(Claims::default())).1().unwrap();
+    let (copy, _) = cluster(&world);
+    cluster(&world).1().unwrap();
     let shards = Rc::new(Shards::new(FOLDER, copy, world.clone()));
     let archive = claiming(Archive::new(world.clone(), world.clone()), shards);
     let is_refused = |result| matches!(result, Err(Error::Unclaimed(_)));

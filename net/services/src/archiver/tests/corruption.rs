@@ -156,7 +156,6 @@ fn two_different_records_at_one_position_fail_the_restore() {
     }
 }
 
-/// Before cluster version 13, no claim reveals that.
 #[test]
 fn a_feed_that_was_put_back_conflicts_with_the_archive_and_takes_a_new_base() {
     let setup = Setup::new(5);

@@ -1,9 +1,7 @@
 //! When and where tables are verified.
 
-use std::cell::RefCell;
-
 use forebay_core::archive::ArchiverReport;
-use futures_util::future::join;
+use futures_util::future::join3;
 
 use super::idle::brisk;
 use super::*;
@@ -12,20 +10,11 @@ fn report(node: u8) -> ArchiverReport {
     ArchiverReport { node_id: [node; 16], verifies: true, ..ArchiverReport::default() }
 }
 
-/// Never returns. It counts its verifications.
-async fn verify_on(
-    setup: &Setup,
-    node: u8,
-    options: MaintenanceOptions,
-    counts: &RefCell<[u64; 3]>,
-) {
-    let verifier =
-        Verifier::new(setup.archive.clone(), setup.client([node.into()]), options, [node; 16]);
-    let work = async |task: VerificationTask, job| {
-        counts.borrow_mut()[usize::from(node)] += 1;
-        task.run(setup.archive.clone(), job).await.map_err(|it| it.to_string())
-    };
-    verifier.run(work).await;
+/// Never returns.
+async fn verify_on(setup: &Setup, node: u8, options: MaintenanceOptions) {
+    Verifier::new(setup.archive.clone(), setup.client([node.into()]), options, [node; 16])
+        .run()
+        .await;
 }
 
 #[test]
@@ -33,20 +22,20 @@ fn nodes_share_large_verifications_and_those_of_a_dead_node_are_overdue_until_th
     let (setup, options) = (Setup::vouching(1), MaintenanceOptions { small_bytes: 0, ..brisk() });
     (101..106).for_each(|table| setup.model.add_empty_table(table));
     setup.model.reports.replace((0..3).map(report).collect());
-    let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
-    let verifiers = join_all([0, 1].map(|node| verify_on(&setup, node, options, &counts)));
+    let (maintenance, count) = (setup.maintenance(options), &setup.world.verification_puts);
+    let verifiers = join_all([0, 1].map(|node| verify_on(&setup, node, options)));
     let test = async {
         setup.world.pause(30_000).await;
-        assert_eq!(*counts.borrow(), [2, 2, 0]);
+        assert_eq!((count.get(), setup.paths("/requests/").len()), (4, 2));
         assert!(maintenance.overdue_micros() > 30_000_000);
         setup.model.reports.borrow_mut().pop();
         setup.world.pause(10_000).await;
-        assert_eq!((*counts.borrow(), maintenance.overdue_micros()), ([3, 3, 0], 0));
+        assert_eq!((count.get(), maintenance.overdue_micros()), (6, 0));
         assert_eq!(setup.paths("/requests/"), [""; 0]);
     };
     setup.run(async |_| {
         setup.rest().await;
-        beside(join(maintenance.run(), verifiers), test).await;
+        beside(join3(maintenance.run(), setup.take_tasks(), verifiers), test).await;
     });
 }
 
@@ -59,12 +48,12 @@ fn a_large_table_is_read_again_only_after_enough_changes_or_by_the_scrub() {
     setup.model.reports.replace(vec![report(0)]);
     let read_everything_interval = Duration::from_secs(200);
     let options = MaintenanceOptions { small_bytes: 0, read_everything_interval, ..brisk() };
-    let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
+    let (maintenance, count) = (setup.maintenance(options), &setup.world.verification_puts);
     let test = async {
         for (writes, verifications) in [(0, 1), (1, 1), (1000, 2)] {
             (0..writes).for_each(|_| setup.model.write(100_000));
             setup.rest().await;
-            assert_eq!(counts.borrow()[0], verifications, "after {writes} writes");
+            assert_eq!(count.get(), verifications, "after {writes} writes");
         }
         let oldest = setup.paths("/log/").swap_remove(0);
         setup.world.objects.contents().remove(&oldest);
@@ -73,7 +62,8 @@ fn a_large_table_is_read_again_only_after_enough_changes_or_by_the_scrub() {
     };
     setup.run(async |_| {
         setup.rest().await;
-        beside(join(maintenance.run(), verify_on(&setup, 0, options, &counts)), test).await;
+        beside(join3(maintenance.run(), setup.take_tasks(), verify_on(&setup, 0, options)), test)
+            .await;
     });
 }
 

@@ -236,10 +236,8 @@ pub(super) struct Model {
     pub(super) lying_node: Cell<Option<u16>>,
     /// How far each node's clock is ahead in its replies.
     pub(super) skew_micros: Cell<[i64; NODES as usize]>,
-    /// The leaders report standings, as from cluster version 14 on.
+    /// The leaders report standings.
     pub(super) vouches: Cell<bool>,
-    /// As from cluster version 15 on.
-    pub(super) shares_tasks: Cell<bool>,
     board: RefCell<Board>,
     archived: RefCell<BTreeMap<u64, Option<u64>>>,
     toggles: Cell<u64>,
@@ -263,7 +261,6 @@ impl Model {
             lying_node: Cell::default(),
             skew_micros: Cell::default(),
             vouches: Cell::default(),
-            shares_tasks: Cell::default(),
             board: RefCell::default(),
             archived: RefCell::default(),
             toggles: Cell::default(),
@@ -423,20 +420,20 @@ impl Model {
 
     /// Any change of the main table counts as a new leader, which has all tables looked up.
     fn archive_state(&self, command: ArchiveCommand) -> ArchiveState {
-        let mut state =
-            ArchiveState { shares_tasks: self.shares_tasks.get(), ..ArchiveState::default() };
+        let mut state = ArchiveState::default();
         match command {
             ArchiveCommand::Describe
             | ArchiveCommand::Definitions { after: u64::MAX, .. }
+            | ArchiveCommand::Holds(_)
             | ArchiveCommand::Flushed { .. } => {}
-            ArchiveCommand::Board(call) if state.shares_tasks => {
+            ArchiveCommand::Board(call) => {
                 state.board = self
                     .board
                     .borrow_mut()
                     .call(call, Nanos(self.world.elapsed().as_nanos() as u64));
                 return state;
             }
-            ArchiveCommand::Remember { changes, .. } if state.shares_tasks => {
+            ArchiveCommand::Remember { changes, .. } => {
                 self.archived.borrow_mut().extend(changes);
                 state.archived.extend(
                     self.archived.borrow().iter().filter_map(|(id, it)| Some((*id, (*it)?))),

@@ -16,9 +16,8 @@ impl Setup {
         )
     }
 
-    /// Activates the version, and runs the nodes' workers.
+    /// Runs the nodes' workers.
     pub(super) async fn take_tasks(&self) {
-        self.model.shares_tasks.set(true);
         let serve =
             async |node| run_tasks(&self.client([node]), &self.system(), &self.archive).await;
         join_all((0..NODES).map(serve)).await;
@@ -330,7 +329,6 @@ fn a_pump_overlaps_a_busy_tables_segments_and_the_index_reads_only_their_outline
     let millis = [300, 1 << 20].map(|sort_bytes| {
         let mut setup = Setup::new(6);
         setup.archive.limits.sort_bytes = sort_bytes;
-        setup.model.shares_tasks.set(true);
         (0..5).flat_map(|round| 0..2 << round).for_each(|parent| setup.model.split(parent));
         setup.pump_options.interval = Duration::from_secs(3600);
         let pump = setup.pump(0..NODES);

@@ -35,6 +35,7 @@ pub(crate) struct World {
     pub(super) first_chunk_gets: Cell<u64>,
     pub(super) layout_gets: Cell<u64>,
     pub(super) result_puts: Cell<u64>,
+    pub(super) verification_puts: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
     /// How long the next spill of a sort blocks the thread.
     pub(super) first_spill_micros: Cell<u64>,
@@ -159,6 +160,7 @@ impl Objects for World {
         bytes: Vec<u8>,
     ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
         self.result_puts.update(|it| it + u64::from(path.contains("/results/")));
+        self.verification_puts.update(|it| it + u64::from(path.contains("/verifications/")));
         self.store(self.objects.put(path, bytes))
     }
 

@@ -71,7 +71,7 @@ pub async fn create_closed(
     settings.archive_disabled = false;
     settings.history.deleted_unix_millis = None;
     settings.extended.iter_mut().for_each(|it| it.recovery_days = None);
-    let by_ranges = is_for_nodes && cluster.restores_by_ranges(bytes).await?;
+    let by_ranges = is_for_nodes && cluster.restores_by_ranges(bytes);
     let restore = Restore {
         source_table: source.name.clone(),
         backup: source.backup.clone(),

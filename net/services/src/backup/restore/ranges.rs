@@ -168,7 +168,7 @@ pub async fn delegate(
         }
         (Occupant::None, Some(found)) => {
             let estimated_bytes = estimate().await?;
-            if !cluster.restores_by_ranges(estimated_bytes).await? {
+            if !cluster.restores_by_ranges(estimated_bytes) {
                 return Ok(Delegated::Declined);
             }
             if !cluster.reaches(access).await? {

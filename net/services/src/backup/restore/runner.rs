@@ -19,9 +19,6 @@ use crate::backup::{Access, Result, Source, SystemClient, UNMARKED};
 use crate::runtime::scheduler::{self, JobKind, JobSet};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed request for the list of restore jobs. The pause is long because a system group's leader of
-/// an older release rejects every such request.
-const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// How long a node waits before it takes another restore job, multiplied by the number of restores that it already
 /// runs. The least busy node thus takes the next job.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
@@ -88,8 +85,6 @@ pub async fn run_restores(
                     }
                 }
                 listed.replace(state);
-            } else {
-                runtime.sleep(REJECTED_PAUSE).await;
             }
             runtime.sleep(LIST_INTERVAL).await;
         }

@@ -64,8 +64,6 @@ struct Attempt<'a> {
     buckets: &'a Buckets,
     transfer: &'a Transfer,
     work: &'a Work,
-    /// Otherwise this node does all the work.
-    shares_tasks: bool,
     job: &'a Job,
     progress: Progress,
 }
@@ -226,18 +224,9 @@ impl Runner {
         );
         let work = &coordinator.work(&all.catalog.archive, all.cluster_id, owner.clone());
         if transfer.ended_unix_millis.is_none() {
-            let shares_tasks = all.cluster.archive_state().await?.shares_tasks;
             let (job, progress) = (&coordinator.job, self.running.borrow()[id].clone());
             progress.send_replace(Outcome::default());
-            let attempt = Attempt {
-                all,
-                buckets: &self.buckets,
-                transfer,
-                work,
-                shares_tasks,
-                job,
-                progress,
-            };
+            let attempt = Attempt { all, buckets: &self.buckets, transfer, work, job, progress };
             match direction {
                 Direction::Export => export::run(&attempt).await?,
                 Direction::Import => all.end(Box::pin(import::run(&attempt)).await?).await?,

@@ -241,7 +241,7 @@ impl Schedule {
         }
         let pools = self.pools.iter().filter(|(key, _)| is_on_node(key));
         let is_full = pools.clone().map(|(_, pool)| pool.stepping.len()).sum::<usize>() > steps_max;
-        // Before cluster version 15 a turn is a whole job, for which a restore must not wait.
+        // A small job is one turn, for which a restore must not wait.
         let pools = pools
             .filter(|((_, kind), pool)| {
                 !is_full || *kind == Some(JobKind::Restore) && pool.stepping.is_empty()

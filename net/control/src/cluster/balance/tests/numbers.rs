@@ -144,7 +144,7 @@ fn a_drain_counts_the_free_space_of_each_drive_once() {
     (0..2).for_each(|number| {
         cluster.balance.disks.set_free_bytes(shard_of(3, number), Some(3 * GIB))
     });
-    assert!(matches!(cluster.balance.check_drain(0, &|_| true), Err(Refusal::Room { .. })));
+    assert!(matches!(cluster.balance.check_drain(0, &|_| true), Err(DrainRefusal::Room { .. })));
     let own_disk =
         crate::cluster::balance::Disk { drive: 1, free_bytes: Some(3 * GIB), drive_bytes: None };
     cluster.balance.disks.set(shard_of(3, 1), own_disk);

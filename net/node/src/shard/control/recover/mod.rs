@@ -176,9 +176,6 @@ impl Recovering {
         list: &Topology,
         bars_drive: bool,
     ) -> Result<RecoverAnswer, Refusal> {
-        if !groups.grows() {
-            return Err(invalid("a cluster of `forebay dev` cannot be recovered online"));
-        }
         if bars_drive && !groups.store.is_driveless {
             return Err(invalid("the shard's drive is back"));
         }

@@ -185,7 +185,7 @@ impl Rig {
     fn admin(&self, mut command: Value) -> Reply {
         let reply = |state: Value| Reply::Admin(state.to_string().into_bytes());
         if let Ok(command) = from_value(command["archive"].take()) {
-            let mut state = ArchiveState { shares_tasks: true, ..ArchiveState::default() };
+            let mut state = ArchiveState::default();
             if self.fault.borrow().as_ref().is_some_and(|it| it.0.is_empty()) {
                 state
                     .reports

@@ -34,12 +34,12 @@ use crate::scheduler::JobKind;
 pub(crate) use files::ExportTask;
 use files::{Files, STARTED, Written, count};
 
-/// Release 0.2.0 cuts and names its files like this, and may take an export over before cluster version 15.
-const RELEASED_FILE_BYTES: u64 = 64 << 20;
+/// The text in one file of a small table. A resumed export must cut its files alike.
+const SMALL_FILE_BYTES: u64 = 64 << 20;
 /// How much larger than its items a table's text can be, but for tables of numbers such as 1e-130.
 const TEXT_FACTOR: u64 = 8;
 
-/// Fixes the state. Release 0.2.0 needs the other members, and adds a step for each file.
+/// Fixes the state. Only `source` is read, but release 0.5.0 requires the other members.
 #[derive(Serialize, Deserialize)]
 struct Step {
     source: Source,
@@ -192,12 +192,9 @@ async fn write_data(attempt: &Attempt<'_>, source: &Source) -> Result<Vec<Writte
         export: export.clone(),
         time_micros: source.time_micros,
         stem: format!("{}{:020}", data_prefix(export), source.time_micros),
-        file_bytes: RELEASED_FILE_BYTES,
+        file_bytes: SMALL_FILE_BYTES,
         needs_one: true,
     };
-    if !attempt.shares_tasks {
-        return write_here(attempt, files, source.clone()).await;
-    }
     let recipes = pinned(attempt, source).await?;
     let (bytes, limits) = (recipes[0].estimated_bytes(), work.archive.limits);
     if recipes.len() == 1 && bytes <= limits.small_bytes() {

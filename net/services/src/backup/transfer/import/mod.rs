@@ -130,22 +130,15 @@ pub(super) async fn run(attempt: &Attempt<'_>) -> Result<Transfer> {
 /// The number of key ranges, and the objects of each sorting task.
 type Plan = (usize, Vec<Vec<Object>>);
 
-async fn plan(Attempt { buckets, transfer, work, shares_tasks, .. }: &Attempt<'_>) -> Result<Plan> {
+async fn plan(Attempt { buckets, transfer, work, .. }: &Attempt<'_>) -> Result<Plan> {
     let request = &transfer.request;
     let compute = async {
         let (bucket, mut objects) =
             (buckets::open_for_task(buckets, Direction::Import, request)?, Vec::new());
         objects::list(&bucket, request, &mut objects).await?;
         let weight = |it: &Object| objects::item_bytes(request, it).max(OBJECT_BYTES_MIN);
-        Ok(divide(
-            objects,
-            weight,
-            if *shares_tasks { work.archive.limits.small_bytes() } else { u64::MAX },
-        ))
+        Ok(divide(objects, weight, work.archive.limits.small_bytes()))
     };
-    if !shares_tasks {
-        return compute.await;
-    }
     let compute = async {
         compute.await.map_err(failure).map_err(|(fault, why, cause)| Error::Task(fault, why, cause))
     };
