@@ -43,7 +43,7 @@ enum Command {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let connection = &args.connection;
     if let Some(Command::Cancel(args)) = &args.command {
-        return block_on(cancel::run(args, &connection));
+        return block_on(cancel::run(args, connection));
     }
     connection.use_operator_certificate()?;
     let jobs = Jobs::gather(&take_survey(&[resolve(connection.any_node())?])?);
