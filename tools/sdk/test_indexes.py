@@ -1,5 +1,8 @@
 """Global and local secondary indexes through boto3."""
 
+import json
+import pathlib
+
 from boto3.dynamodb.conditions import Attr, Key
 from support import Case, eventually, forebay, pages, values
 
@@ -140,6 +143,30 @@ class LocalIndexes(Case):
         self.assertEqual(values([table.query(**query, ProjectionExpression="note")], "note"), notes)
         table.delete_item(Key={"pk": "a", "sk": 0})
         self.assertEqual(table.scan(IndexName="by-weight", ConsistentRead=True)["Count"], 9)
+
+    def test_an_entry_counts_towards_400_kb_but_an_imported_item_stays_writable(self):
+        local = [index("by-weight", ["pk", "weight"])]
+        table = self.create("N", AttributeDefinitions=attributes("pk", "sk", "weight"), LocalSecondaryIndexes=local)
+        client, key = table.meta.client, {"pk": "a", "sk": 1}
+        item = key | {"weight": 1, "note": "x" * 300_000}
+        insert = f"INSERT INTO \"{table.name}\" VALUE {{'pk': 'a', 'sk': 1, 'weight': 1, 'note': ?}}"
+        weigh = lambda weight: table.update_item(Key=key, AttributeUpdates={"weight": {"Value": weight}})
+        too_large = lambda call: self.fails("ValidationException", "has exceeded the maximum allowed size", call)
+        too_large(lambda: table.put_item(Item=item))
+        too_large(lambda: client.batch_write_item(RequestItems={table.name: [{"PutRequest": {"Item": item}}]}))
+        too_large(lambda: client.execute_statement(Statement=insert, Parameters=[item["note"]]))
+        put = {"Put": {"TableName": table.name, "Item": item}}
+        self.fails("TransactionCanceledException", "ValidationError", lambda: client.transact_write_items(TransactItems=[put]))
+        table.put_item(Item=key | {"note": item["note"]})
+        too_large(lambda: weigh(1))
+
+        file = pathlib.Path(self.dev.directory, "large.jsonl")
+        file.write_text(json.dumps(item))
+        imported = forebay("import", table.name, str(file), "--node", self.dev.node)
+        self.assertEqual(imported.returncode, 0, imported.stderr)
+        weigh(2)
+        table.put_item(Item=item)
+        too_large(lambda: weigh(123456))
 
     def test_writes_report_their_item_collections_and_units(self):
         local = [index("by-weight", ["pk", "weight"], "KEYS_ONLY")]

@@ -39,7 +39,7 @@ class Statements(Case):
         where = "WHERE pk = 'it''s ?' AND sk = 1"
         insert = "INSERT INTO T VALUE {'pk': ?, 'sk': 1, 'n': 5, 'l': [1], 's': <<'a', 'b'>>, 'm': {'x': NULL}, 'b': ?}"
         self.assertEqual(self.items(insert, key["pk"], b"\0"), [])
-        self.fails("DuplicateItemException", "primary key already exists", lambda: self.execute(insert, key["pk"], b"\1"))
+        self.fails("DuplicateItemException", "Duplicate primary key", lambda: self.execute(insert, key["pk"], b"\1"))
         update = "UPDATE T SET n = n - ?, l = list_append(l, [2]) SET s = set_delete(s, <<'a'>>) REMOVE b"
         changed = {"n": 3, "l": [1, 2], "s": {"b"}}
         self.assertEqual(self.items(f"{update} {where} AND m.x IS NULL RETURNING MODIFIED NEW *", 2), [changed])

@@ -125,11 +125,16 @@ class Vectors(Case):
         keys, table = {"pk": {"S": "k"}, "shop": {"S": "a"}}, {"TableName": name}
         item = keys | {"v": {"L": numbers([0.1, "4.00000000001"])}, "other": {"S": "x"}}
         written = self.client.put_item(**table, Item=item, ReturnConsumedCapacity="INDEXES")["ConsumedCapacity"]
-        self.assertEqual((written["CapacityUnits"], written["VectorIndexes"]), (1, {"EUCLIDEAN": {"VectorWriteRequestBytes": 17}}))
+        self.assertEqual((written["CapacityUnits"], written["VectorIndexes"]), (1, {"EUCLIDEAN": {"VectorWriteRequestBytes": 1024}}))
+        # As numbers, this vector would take the item beyond 1 KB.
+        wide = {"pk": {"S": "wide"}, "v": {"L": numbers(["1" * 38] * 2)}, "other": {"S": "x" * 1000}}
+        self.assertEqual(self.client.put_item(**table, Item=wide, ReturnConsumedCapacity="TOTAL")["ConsumedCapacity"]["CapacityUnits"], 1)
+        puts = [{"PutRequest": {"Item": it}} for it in [wide, item | {"v": {"L": numbers([1])}}]]
+        self.assertEqual(self.client.batch_write_item(RequestItems={name: puts})["UnprocessedItems"], {name: puts[1:]})
         request = table | {"IndexName": "EUCLIDEAN", "SearchVector": numbers([0.1, 1]), "TopK": 5}
         request |= {"SearchConditionExpression": "shop = :a", "ExpressionAttributeValues": {":a": {"S": "a"}}}
         search = lambda **more: self.client.search_vectors(**request | more)
-        self.assertEqual(search(ReturnConsumedCapacity="TOTAL")["ConsumedCapacity"], {"VectorSearchRequestBytes": 17})
+        self.assertEqual(search(ReturnConsumedCapacity="TOTAL")["ConsumedCapacity"], {"VectorSearchRequestBytes": 1024})
         for path, expected in [("v", [0.1, 4]), ("v[1]", [4])]:
             self.assertEqual(search(ProjectionExpression=path)["SearchResults"][0]["Item"], {"v": {"L": numbers(expected)}})
 
@@ -137,9 +142,11 @@ class Vectors(Case):
         invalid("does not match vector index dimension 2", search, SearchVector=numbers([1]))
         invalid("invalid values", search, SearchVector=numbers([1, "1e39"]))
         invalid("between 1 and 100", search, TopK=101)
-        invalid("must compare shop with =", search, SearchConditionExpression="shop > :a")
+        for condition in ["shop > :a", "shop = :a AND shop <> :a"]:
+            invalid("must use = on the HASH attribute", search, SearchConditionExpression=condition)
+        invalid("number of conditions: 51", search, SearchConditionExpression=" OR ".join(["shop = :a"] * 51))
         invalid("Invalid attribute: pk", search, SearchConditionExpression="shop = :a AND pk = :a")
-        invalid("does not project", search, ProjectionExpression="price")
+        self.assertEqual(search(ProjectionExpression="pk, price")["SearchResults"][0]["Item"], {"pk": keys["pk"]})
         invalid("use SearchVectors", self.client.scan, IndexName="EUCLIDEAN")
         invalid("Expected: 2, Actual: 3", self.client.put_item, Item=item | {"v": {"L": numbers([1, 2, 3])}})
         invalid("Type mismatch", self.client.put_item, Item=item | {"shop": {"N": "1"}})

@@ -212,7 +212,7 @@ impl Call {
             caller.read_stream(table, stream);
         }
         let key = caller.as_ref().map(|it| &*it.0.principal);
-        let operation = operations::await_stream(operation, &request, options);
+        let mut operation = operations::await_stream(operation, &request, options);
         let invocation = match right {
             Some(Right::Write) => match key {
                 Some(key) => request.invocation(&key.retry_scope, key.retry_ids),
@@ -233,23 +233,37 @@ impl Call {
             index: None,
             index_keys: Vec::new(),
         };
-        let mut authority = None;
+        let (mut authority, mut denial) = (None, None);
         if let Some((caller, origin)) = &caller {
             let key = &*caller.principal;
             let needed = right.map(|it| operation.needed_rights(it)).unwrap_or_default();
             let has_policies =
                 !key.is_plain() || needed.iter().any(|it| caller.has_resource_policy(it.1));
             let forbidden = needed.iter().find(|(right, table)| !key.rights.allow(*right, table));
+            let lacks_right = |table: &str| {
+                let action = format!("dynamodb:{}", operation_name(&request.target));
+                let message =
+                    Reason::NO_ALLOW.message(&key.caller_arn, action, &context.table_arn(table));
+                Error::new(Exception::AccessDenied, message)
+            };
             // An operation that needs a right but names no table is denied, because the right cannot be checked.
             if forbidden.is_some() && !has_policies
                 || right.is_some() && operation.resources().is_empty()
             {
                 let table = forbidden.map_or("*", |(_, table)| table.as_str());
-                let action = format!("dynamodb:{}", operation_name(&request.target));
-                let message =
-                    Reason::NO_ALLOW.message(&key.caller_arn, action, &context.table_arn(table));
-                let error = Error::new(Exception::AccessDenied, message);
-                return Err(error.denial(Some(&key.name), &request.target, table));
+                let response = lacks_right(table).denial(Some(&key.name), &request.target, table);
+                let Some(right) =
+                    right.filter(|_| request.target.ends_with(".BatchExecuteStatement"))
+                else {
+                    return Err(response);
+                };
+                // Each statement fails by itself.
+                let tables = operation.member_tables().into_iter();
+                let errors = tables
+                    .map(|it| (!key.rights.allow(right, it)).then(|| lacks_right(it)))
+                    .collect();
+                operation.deny(errors).map_err(|error| error.response())?;
+                denial = response.denial;
             }
             // PutResourcePolicy needs an `Authority`, which evaluates policies for the caller, even if no policy
             // applies yet. The operation uses it to check that the new policy would still allow the caller to change
@@ -276,7 +290,7 @@ impl Call {
             authority,
             is_allowed: false,
             describing: None,
-            denial: None,
+            denial,
         })
     }
 

@@ -46,10 +46,8 @@ UPDATE_FAULTS = "document path provided in the update expression|attribute that 
 SCHEMA_FAULTS = "key element does not match|Missing the key|Type mismatch for|wrong type for the key attribute|mandatory equality|[Ss]ize limit"
 # The messages of PartiQL that are Forebay's own.
 OWN_WORDING = (
-    "Two columns of the SELECT|WHERE needs a|cannot use the operator|ORDER BY (needs|takes|must include)|too many partition keys"
-    "|wrong type for the key attribute|MISSING is not a value|A name in a map|A map repeats|members of a set must|INSERT (needs|cannot)"
-    "|Only a SELECT can|cannot have the clause|one value for each|The NextToken|EXISTS is allowed only|cannot mix reads and writes"
-    "|primary key already exists"
+    "WHERE needs a|cannot use the operator|ORDER BY (needs|takes)|too many partition keys|A map repeats|members of a set must"
+    "|INSERT (needs|cannot)|cannot have the clause|The NextToken|EXISTS is allowed only|cannot mix reads and writes"
 )
 INDEX_KEY_FAULTS = "Index Key|secondary index key"
 
@@ -207,7 +205,7 @@ def reads_unprojected(difference: Difference) -> bool:
 
 
 def is_syntax_error(message: str) -> bool:
-    return bool(re.search("wasn't well formed|Unrecognized function: and |Aliasing|Unexpected (path|from)|resolves to a boolean|needs a condition|Number of parameters|one value for each", message))
+    return bool(re.search("wasn't well formed|Unrecognized function: and |Aliasing|Unexpected (path|from)|resolves to a boolean|needs a condition|Number of parameters", message))
 
 
 STATEMENT_REASONS = [
@@ -220,7 +218,7 @@ STATEMENT_REASONS = [
         lambda it: it.aspect == "message" and re.search(OWN_WORDING, it.ours),
     ),
     in_statement(
-        "Forebay's syntax errors name what the parser expected and found (partiql.md)",
+        "A syntax error has many wordings",
         lambda it: it.aspect == "message" and is_syntax_error(it.ours) and is_syntax_error(it.theirs),
     ),
     in_statement(
@@ -232,7 +230,7 @@ STATEMENT_REASONS = [
         lambda it: it.aspect == "ConsumedCapacity" and our_message(it),
     ),
     in_statement(
-        "A local index stores complete items, which a Scan tests and which cost no second read (partiql.md, dynamodb.md)",
+        "Forebay reads and charges a local index by its entries and fetched items (dynamodb.md)",
         lambda it: it.aspect in ("Items", "ConsumedCapacity") and reads_unprojected(it),
     ),
     in_statement(
@@ -241,10 +239,10 @@ STATEMENT_REASONS = [
     ),
     only_we_report("a statement's key is not empty or too long, as the other operations do", "key attribute cannot contain an empty|Size of hashkey|size of all range keys"),
     only_we_report("the index projects the attributes under OR and NOT, too", "does not project one or more filter attributes"),
-    only_we_report("a value follows each comma of a literal", r"Expected a value, found (>>|\])"),
+    only_we_report("a value follows each comma of a literal", r"Unexpected term"),
     in_statement(
         "The oracles do not check the type of a key's prefix in a statement, as Query does",
-        lambda it: it.theirs == "200" and "wrong type for the key attribute" in our_message(it) and request_has(it, "begins_with"),
+        lambda it: it.theirs == "200" and "Key attribute's data type" in our_message(it) and request_has(it, "begins_with"),
     ),
     only_we_report("an INSERT is too large before it is a duplicate", "Item size has exceeded"),
 ]
@@ -368,7 +366,7 @@ REASONS = [
         lambda it: it.aspect in ("Items", "Count", "order") and reads_beyond_local_index(it),
     ),
     Reason(
-        "Forebay charges a read of a local index for complete items (see dynamodb.md)",
+        "Forebay charges a local index for its entries, and the table for fetched items (dynamodb.md)",
         lambda it: it.aspect == "ConsumedCapacity" and is_partial_local(index_read_by(it.request.body)),
     ),
     Reason(

@@ -160,10 +160,6 @@ fn each_operation_needs_its_right_for_each_of_its_tables() {
     let query = r#""KeyConditionExpression":"k=:k","ExpressionAttributeValues":{":k":{"S":"a"}}"#;
     let batch = |each: &str| format!(r#""RequestItems":{{"free":{each},"shop":{each}}}"#);
     let statement = |text: &str| format!(r#""Statement":"{text}""#);
-    let statements = |verb: &str| {
-        let [free, shop] = ["free", "shop"].map(|table| statement(&format!("{verb} {table}")));
-        format!(r#""Statements":[{{"Statement":"invalid"}},{{{free}}},{{{shop}}}]"#)
-    };
     let recovery = r#""PointInTimeRecoverySpecification":{"PointInTimeRecoveryEnabled":true}"#;
     let backup = |table| format!(r#""BackupArn":"arn:aws:dynamodb:r:0:table/{table}/backup/1234""#);
     let latest = |source, target| {
@@ -186,8 +182,6 @@ fn each_operation_needs_its_right_for_each_of_its_tables() {
         ("ExecuteStatement", statement("INSERT INTO shop VALUE {}"), write),
         ("ExecuteStatement", statement("UPDATE shop REMOVE a"), write),
         ("ExecuteStatement", statement("DELETE FROM shop"), write),
-        ("BatchExecuteStatement", statements("SELECT * FROM"), read),
-        ("BatchExecuteStatement", statements("DELETE FROM"), write),
         ("CreateTable", format!("{name},{create}"), admin),
         ("UpdateTable", format!(r#"{name},"DeletionProtectionEnabled":false"#), admin),
         ("DeleteTable", name.to_owned(), admin),

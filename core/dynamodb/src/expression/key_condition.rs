@@ -67,8 +67,12 @@ impl KeyCondition {
         partition: &[KeyAttribute],
         sort: &[KeyAttribute],
     ) -> Result<(Vec<Vec<u8>>, Option<SortKeyCondition>)> {
-        if partition.len().max(sort.len()) == 1 {
-            self.check_at_most_two()?;
+        let (conditions, keys) = (self.0.len(), partition.len() + sort.len());
+        if conditions > keys.max(2) {
+            return Err(Error::validation(format!(
+                "The number of query conditions ({conditions}) exceeds the number of key attributes defined in the \
+                 schema ({keys})"
+            )));
         }
         let test = |key: &KeyAttribute| {
             let found = self.0.iter().find(|(name, _)| *name == key.name).map(|(_, test)| test);

@@ -19,7 +19,7 @@ mod update;
 pub(crate) use key_condition::{KeyCondition, key_bytes, mirrored};
 pub(crate) use parser::{parse_condition, parse_projection};
 pub(crate) use placeholders::Placeholders;
-pub(crate) use tree::{Node, attribute_of, check_bounds, compile_error};
+pub(crate) use tree::{Node, attribute_of, check_bounds, compile_error, shown, shown_path};
 pub(crate) use update::{CompiledUpdate, parse_update};
 
 /// The index of a list's element, if DynamoDB accepts it.

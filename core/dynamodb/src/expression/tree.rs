@@ -136,7 +136,7 @@ pub(crate) fn check_bounds(low: &Value, high: &Value) -> std::result::Result<(),
     ))
 }
 
-fn shown(value: &Value) -> Option<String> {
+pub(crate) fn shown(value: &Value) -> Option<String> {
     match value {
         Value::S(text) => Some(text.clone()),
         Value::N(number) => Some(number.to_string()),
@@ -159,7 +159,7 @@ pub(super) fn in_written_order(mut error: ExpressionError, paths: &[Path]) -> Ex
 }
 
 /// As messages print it: `[a, b, [0]]`.
-fn shown_path(path: &Path) -> String {
+pub(crate) fn shown_path(path: &Path) -> String {
     let step = |step: &Step| match step {
         Step::Name(name) => name.clone(),
         Step::Index(index) => format!("[{index}]"),

@@ -11,6 +11,7 @@ use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params};
 use crate::native::NativeReply;
+use crate::partiql::Verb;
 
 const STATEMENTS_MAX: usize = 25;
 
@@ -164,7 +165,11 @@ impl Operation for BatchStatements {
             Ok((row, consumed)) => Some(Outcome::Succeeded { table_name, row, consumed }),
             // The table may exist again with another id.
             Err(error) if error.exception == Exception::ResourceNotFound && !self.is_fresh => None,
-            Err(error) if error.exception == Exception::Validation => {
+            // DynamoDB finds what is wrong with an INSERT before it runs.
+            Err(error)
+                if error.exception == Exception::Validation
+                    && !matches!(prepared.statement.verb, Verb::Update(_)) =>
+            {
                 Some(Outcome::Rejected(error))
             }
             Err(error) => Some(Outcome::Failed { table_name, error }),

@@ -3,9 +3,10 @@
 //! If the router does not know a new index yet, the leader rejects a write with an invalid key, and the others stand.
 //! Status 400 would deny their effect, so the rejected write is unprocessed instead, and fails when it is sent again.
 
-use forebay_core::item::ItemRef;
+use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
 use forebay_core::message::{ArchivedWriteReply, Kind};
+use forebay_core::vector::VectorSchema;
 
 use super::batch::{Tables, Tally, request_items};
 use super::capacity::{Consumed, Report};
@@ -117,7 +118,15 @@ impl Operation for BatchWrite {
             let WriteRequest { action, attributes, .. } = &write.request;
             let key_of = if matches!(action, Action::Put) { key_of_batch_item } else { key_of_key };
             let key = key_of(table, attributes)?;
-            write.request.check_index_keys(context.indexes_of(table))?;
+            // Only its leader rejects a vector of another length, so that the write stays unprocessed as in DynamoDB.
+            let misfits = |it: VectorSchema<'_>| {
+                let vector = ItemRef::trusted(attributes).get(it.attribute);
+                matches!(vector, Some(ValueRef::L(list)) if list.len() != it.dimensions)
+            };
+            let indexes = context.indexes_of(table);
+            if !indexes.iter().filter_map(|it| it.schema.vector()).any(misfits) {
+                write.request.check_index_keys(indexes)?;
+            }
             Ok((table.id, key))
         };
         check_distinct(self.writes.iter().map(key).collect::<Result<Vec<_>>>()?)?;

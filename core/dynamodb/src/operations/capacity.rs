@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use forebay_core::admission::Units;
 use forebay_core::message::{self, IndexUnits, Kind};
-use forebay_core::table::{Index, IndexKey};
+use forebay_core::table::IndexKey;
 use serde_json::{Value, json};
 
 use crate::error::Result;
 use crate::json::{ObjectWriter, Params};
 use crate::native::NativeRequest;
+
+/// The least that a search, or a write to a vector index, reports.
+pub(super) const VECTOR_BYTES_MIN: u64 = 1024;
 
 /// What a request consumed of one table and its indexes.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +35,7 @@ impl Consumed {
         let mut consumed = Consumed::from(table);
         for IndexUnits { name, is_local, halves, vector_bytes } in indexes {
             match vector_bytes {
-                Some(bytes) => _ = consumed.vectors.insert(name, bytes),
+                Some(bytes) => _ = consumed.vectors.insert(name, bytes.max(VECTOR_BYTES_MIN)),
                 None => _ = consumed.indexes[usize::from(is_local)].insert(name, Units { halves }),
             }
         }
@@ -96,19 +99,6 @@ impl Report {
         if self.is_wanted() {
             body.object("ConsumedCapacity", self.entry(table_name, &consumed.into(), None));
         }
-    }
-
-    /// The same for a read of an index, which costs the table itself nothing.
-    pub(super) fn write_for_index(
-        self,
-        body: &mut ObjectWriter,
-        table_name: &str,
-        index: &Index,
-        units: Units,
-    ) {
-        let (name, is_local) = (index.name.clone(), index.is_local);
-        let index = IndexUnits { name, is_local, halves: units.halves, vector_bytes: None };
-        self.write(body, table_name, Consumed::new(Units::ZERO, [index]));
     }
 
     /// The list that a batch returns.

@@ -240,7 +240,7 @@ fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
     let capacity = declared.capacity(false)?;
     let mut indexes = requested.indexes(&schema, &definitions, capacity)?;
     for vector in &vectors {
-        indexes.push(vector.index(&definitions, capacity)?);
+        vector.add_to(&mut indexes, &definitions, capacity)?;
     }
     if !allows_unused {
         check_all_used(&definitions, &schema, &indexes)?;

@@ -76,44 +76,53 @@ impl<'a> IndexRead<'a> {
             .collect()
     }
 
-    /// Checks what a request selects, and returns the projection to read the index's rows with.
-    pub(super) fn projection(
-        self,
-        select: Option<&str>,
-        clauses: &Clauses,
-    ) -> Result<Option<Projection>> {
+    pub(super) fn projects(self, name: &str) -> bool {
+        self.index.projects(&self.base.schema, name)
+    }
+
+    /// Those of `names` that the index does not project, as messages list them. None if there are none.
+    fn lacking(self, names: &[String]) -> Option<String> {
+        let names = names.iter().map(String::as_str).filter(|it| !self.projects(it));
+        Some(Vec::from_iter(BTreeSet::from_iter(names)).join(", ")).filter(|it| !it.is_empty())
+    }
+
+    /// What a local index projects of its rows, which are whole items. None if that is everything.
+    pub(super) fn local_entry(self) -> Result<Option<Projection>> {
+        if !self.index.is_local || self.index.projected == Projected::All {
+            return Ok(None);
+        }
+        let mut names = self.key_names();
+        if let Projected::Include(included) = &self.index.projected {
+            names.extend(included.iter().map(String::as_str));
+        }
+        Projection::new(names).map(Some).map_err(|_| unreadable())
+    }
+
+    /// Fails if a request selects more than a global index projects.
+    pub(super) fn check_selection(self, select: Option<&str>, clauses: &Clauses) -> Result<()> {
         let Index { name, projected, is_local, .. } = self.index;
-        let wants_all = select == Some("ALL_ATTRIBUTES");
-        if *projected == Projected::All {
-            return Ok(clauses.projection.clone());
+        if *is_local || *projected == Projected::All {
+            return Ok(());
         }
-        if *is_local {
-            if wants_all || clauses.projection.is_some() {
-                return Ok(clauses.projection.clone());
-            }
-            // Its rows are complete items.
-            let mut names = self.key_names();
-            if let Projected::Include(included) = projected {
-                names.extend(included.iter().map(String::as_str));
-            }
-            return Projection::new(names).map(Some).map_err(|_| unreadable());
-        }
-        if wants_all {
+        if select == Some("ALL_ATTRIBUTES") {
             return Err(Error::invalid_parameter(format_args!(
                 "Select type ALL_ATTRIBUTES is not supported for global secondary index {name} because its \
                  projection type is not ALL"
             )));
         }
-        let wanted = clauses.projection_attributes.iter().map(String::as_str);
-        let missing: BTreeSet<&str> =
-            wanted.filter(|it| !self.index.projects(&self.base.schema, it)).collect();
-        match missing.is_empty() {
-            true => Ok(clauses.projection.clone()),
-            false => Err(Error::invalid_parameter(format_args!(
-                "Global secondary index {name} does not project [{}]",
-                Vec::from_iter(missing).join(", ")
-            ))),
-        }
+        let Some(lacking) = self.lacking(&clauses.projection_attributes) else { return Ok(()) };
+        Err(Error::invalid_parameter(format_args!(
+            "Global secondary index {name} does not project [{lacking}]"
+        )))
+    }
+
+    /// Fails if a Query filters on what the index does not project. A Scan sees such attributes as absent.
+    pub(super) fn check_filter(self, attributes: &[String]) -> Result<()> {
+        let Some(lacking) = self.lacking(attributes) else { return Ok(()) };
+        Err(Error::invalid_parameter(format_args!(
+            "Secondary index {} does not project one or more filter attributes: [{lacking}]",
+            self.index.name
+        )))
     }
 
     /// An `ExclusiveStartKey` as the encoded key of its row.
@@ -158,15 +167,22 @@ impl<'a> IndexRead<'a> {
 }
 
 /// Fails unless the system group's `table` has an index of this name that serves reads.
-pub(super) fn check_readable(table: &Table, name: &str) -> Result<()> {
+pub(super) fn check_readable(
+    table: &Table,
+    name: &str,
+    operation: &str,
+    is_statement: bool,
+) -> Result<()> {
     let Some(index) = table.settings.features.index(name) else {
-        return Err(Error::validation(format!(
-            "The table does not have the specified index: {name}"
-        )));
+        let problem = "The table does not have the specified index";
+        return Err(Error::validation(match is_statement {
+            true => problem.to_owned(),
+            false => format!("{problem}: {name}"),
+        }));
     };
     if index.is_vector() {
         return Err(Error::validation(format!(
-            "Operation not supported on this index type; use SearchVectors for {name}"
+            "{operation} operation not supported on this index type; use SearchVectors for {name}"
         )));
     }
     let kind = if index.is_local { "local" } else { "global" };

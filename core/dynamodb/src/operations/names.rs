@@ -129,6 +129,10 @@ fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
     params.check_length(parameter, &name, length, TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX);
 }
 
+pub(super) fn is_table_name(name: &str) -> bool {
+    (TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX).contains(&name.len()) && is_well_formed(name)
+}
+
 /// Whether the API hides the table with this name.
 pub(crate) fn is_internal(name: &str) -> bool {
     name == HOME_TABLE || derived::kind_of(name).is_some()

@@ -4,24 +4,27 @@
 //!
 //! A read of an index goes to the index's derived table, and may have two stages before its first page.
 
+mod entries;
 mod lookahead;
 pub(super) mod select;
 
+use std::mem::take;
+
 use forebay_core::admission::Units;
 use forebay_core::derived::{self, index_table_name};
-use forebay_core::expression::{ArchivedSortKeyCondition, Projection, SortKeyCondition};
+use forebay_core::expression::{ArchivedSortKeyCondition, SortKeyCondition};
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyRef, hash_hint};
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
-use forebay_core::message::{PageBudget, PageContent};
+use forebay_core::message::{IndexUnits, PageBudget, PageContent};
 use forebay_core::routing::BoundaryQuery;
 use forebay_core::table::{TableRecord, even_range};
 use rkyv::rancor::Failure;
 
-use super::capacity::Report;
+use super::capacity::{Consumed, Report};
 use super::clauses::{Clause, Clauses, Source};
 use super::index_read::{IndexRead, await_route, check_readable};
-use super::key::{index_key_error, key_attributes, key_of_key};
+use super::key::{index_key_error, key_attributes, key_mismatch, key_of_key};
 use super::names::{optional_name, table_name};
 use super::needs::{Asked, Asker, Need};
 use super::page_request::PageRequest;
@@ -32,9 +35,11 @@ use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params, decode_item};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
 use crate::partiql::Columns;
+use entries::Entries;
 use lookahead::{Lookahead, Move, Position};
 
 const SEGMENTS_MAX: i64 = 1_000_000;
+const INVALID_START: &str = "The provided starting key is invalid";
 
 /// What the next reply is about.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +76,14 @@ struct Progress {
     items: Vec<u8>,
     count: u64,
     scanned_count: u64,
+    /// What counts towards 1 MB.
     item_bytes: usize,
+    /// The part of that which a local index does not project.
+    fetched_bytes: usize,
+    /// What fetching a local index's items costs their table.
+    fetched: Units,
+    /// What the shards have read.
+    stored_bytes: usize,
     /// The encoded key to continue after.
     resume: Option<Vec<u8>>,
     /// The attributes of the `LastEvaluatedKey`, if the last native page has one.
@@ -82,6 +94,15 @@ struct Progress {
     hashes: (u64, u64),
     /// Of the barrier's partitions, and then of the read's.
     lookahead: Lookahead,
+}
+
+impl Progress {
+    fn push(&mut self, columns: &Columns, item: ItemRef<'_>) {
+        if !self.items.is_empty() {
+            self.items.push(b',');
+        }
+        columns.write(item, &mut self.items);
+    }
 }
 
 #[derive(Debug)]
@@ -99,8 +120,9 @@ struct Page {
     report: Report,
     /// What the router writes of each item. Only a SELECT chooses less than everything.
     columns: Columns,
-    /// What the shards apply.
-    projection: Option<Projection>,
+    entries: Option<Entries>,
+    /// It is a part of a PartiQL SELECT.
+    is_statement: bool,
     stage: Stage,
     lookups: u32,
     /// A shard has served a part of the response.
@@ -135,10 +157,9 @@ pub(super) fn scan(params: &mut Params<'_>) -> Parsed {
         (None, Some(_)) => Err(Error::validation(
             "The Segment parameter is required but was not present in the request when parameter TotalSegments is present",
         )),
-        (Some(segment), Some(segments)) if segment >= segments => Err(Error::validation(format!(
-            "The Segment parameter is zero-based and must be less than parameter TotalSegments: Segment: {segment} is \
-             not less than TotalSegments: {segments}"
-        ))),
+        (Some(segment), Some(segments)) if segment >= segments => Err(Error::validation(
+            "The Segment parameter is zero-based and must be less than parameter TotalSegments",
+        )),
         _ => Ok(Box::new(page)),
     }
 }
@@ -165,7 +186,7 @@ impl Page {
         params.finish()?;
         let start_key = start_key.map(decode_item).transpose()?;
         let clauses = source.compile()?;
-        if let (Some(key), None) = (&clauses.key, &index_name) {
+        if let (Some(key), None, true) = (&clauses.key, &index_name, clauses.is_legacy) {
             key.check_at_most_two()?;
         }
         check_select(select, &clauses, index_name.is_some())?;
@@ -185,7 +206,8 @@ impl Page {
             consistent,
             report,
             columns: Columns::default(),
-            projection: None,
+            entries: None,
+            is_statement: false,
             stage: Stage::Reading,
             lookups: 0,
             is_admitted: false,
@@ -195,6 +217,16 @@ impl Page {
 
     fn is_count_only(&self) -> bool {
         self.select == Some("COUNT")
+    }
+
+    /// Whether it is a Query with an equality on each key attribute of a table.
+    fn is_one_item(&self, table: &TableRecord) -> bool {
+        let is_equated = |name| self.clauses.key.as_ref().and_then(|it| it.equal_value(name));
+        self.index.is_none() && table.schema.keys().all(|key| is_equated(&key.name).is_some())
+    }
+
+    fn price(&self) -> fn(usize) -> Units {
+        if self.consistent { Units::strong_read } else { Units::eventual_read }
     }
 
     /// Whether the native reads are strongly consistent.
@@ -211,15 +243,18 @@ impl Page {
             ));
         }
         self.clauses.containers.check(table)?;
-        self.projection = match index {
-            Some(index) => index.projection(self.select, &self.clauses)?,
-            None => self.clauses.projection.clone(),
-        };
+        if let Some(index) = index {
+            index.check_selection(self.select, &self.clauses)?;
+            self.entries = Entries::of(self, index)?;
+        }
         let start = self.start_key.as_ref().map(|key| match index {
             Some(index) => index.start_key(key),
             None => key_of_key(table, key).map(|key| key.as_bytes().to_vec()),
         });
-        let resume = start.transpose().map_err(|error| invalid_start(&error.message))?;
+        let resume = start.transpose().map_err(|error| match error == key_mismatch() {
+            true => Error::validation(INVALID_START),
+            false => invalid_start(&error.message),
+        })?;
         self.progress = Progress { resume, ..Progress::default() };
         match &mut self.range {
             Range::Query { bound, .. } => {
@@ -231,6 +266,11 @@ impl Page {
                         bound.sort_key.as_ref(),
                     )
                 })?;
+                if self.start_key.is_some() && self.is_one_item(table) {
+                    return Err(Error::validation(
+                        "The query can return at most one row and cannot be restarted",
+                    ));
+                }
             }
             Range::Scan { segment, segments } => {
                 let (first, last) = even_range(*segment, *segments);
@@ -258,7 +298,8 @@ impl Page {
     fn described(&mut self, context: &Context, reply: &NativeReply) -> Result<Next> {
         let (name, _) = self.index.as_ref().expect("only an index is described");
         let table = Table::from_reply(reply, &self.table_name[0])?;
-        check_readable(&table, name)?;
+        let operation = if matches!(self.range, Range::Query { .. }) { "Query" } else { "Scan" };
+        check_readable(&table, name, operation, self.is_statement)?;
         if IndexRead::of(context).is_some_and(|index| index.is_in(&table)) {
             return self.begin(context);
         }
@@ -361,13 +402,21 @@ impl Page {
         let budget_max = PAGE_ITEM_BYTES_MAX - usize::from(self.is_admitted);
         let item_bytes_max = (self.item_bytes_max - item_bytes).min(budget_max) as u32;
         let content = if self.is_count_only() { PageContent::Count } else { PageContent::Items };
+        let limit = self.limit.map(|limit| limit - scanned_count);
+        let (content, limit, filter, projection) = match &self.entries {
+            Some(it) => {
+                let limit = limit.unwrap_or(u64::MAX).min(entries::ROWS_MAX);
+                (PageContent::Items, Some(limit), &None, &it.entry)
+            }
+            None => (content, limit, &self.clauses.condition, &self.clauses.projection),
+        };
         let request = PageRequest {
             table: table_of_rows(context),
             budget: PageBudget { item_bytes_max, content },
             probe: &[],
-            limit: self.limit.map_or(0, |limit| (limit - scanned_count) as u32),
-            filter: self.clauses.condition.clone(),
-            projection: self.projection.clone(),
+            limit: limit.unwrap_or(0) as u32,
+            filter: filter.clone(),
+            projection: projection.clone(),
             resume: self.progress.resume.as_deref(),
             is_eventual: !self.is_strong(context),
         };
@@ -398,38 +447,43 @@ impl Page {
             read => read?,
         };
         self.is_admitted = true;
-        let mut last_item = None;
-        let mut items_left = if self.is_count_only() { 0 } else { page.count.to_native() };
-        let progress = &mut self.progress;
-        progress.last_key = None;
-        let mut items = page.items.get();
-        while let Some((length, rest)) = items.split_first_chunk() {
-            let item;
-            (item, items) = rest
+        let (mut rows, mut framed) = (Vec::new(), page.items.get());
+        while let Some((length, rest)) = framed.split_first_chunk() {
+            let row;
+            (row, framed) = rest
                 .split_at_checked(u32::from_le_bytes(*length) as usize)
                 .ok_or_else(unreadable)?;
-            let item = native::item(item)?;
-            if items_left == 0 {
-                // A row's key does not yield its attributes, so a full page of an index ends with the last row read.
-                progress.last_key = Some(index.ok_or_else(unreadable)?.last_key(item)?);
-                continue;
-            }
-            items_left -= 1;
-            last_item = Some(item);
-            if !progress.items.is_empty() {
-                progress.items.push(b',');
-            }
-            self.columns.write(item, &mut progress.items);
+            rows.push(native::item(row)?);
         }
-        progress.count += u64::from(page.count.to_native());
+        let has_rows = self.entries.is_some() || !self.is_count_only();
+        let count = if has_rows { page.count.to_native() as usize } else { 0 };
+        let (rows, last_row) = rows.split_at(count.min(rows.len()));
+        // A row's key does not yield its attributes, so a full page of an index ends with the last row read.
+        let last_key = last_row.last().map(|row| index.ok_or_else(unreadable)?.last_key(*row));
+        let mut progress = Progress { last_key: last_key.transpose()?, ..take(&mut self.progress) };
+        if let Some((entries, index)) = self.entries.as_ref().zip(index) {
+            entries.take(rows, self, index, &mut progress)?;
+        } else {
+            rows.iter().for_each(|row| progress.push(&self.columns, *row));
+            progress.count += u64::from(page.count.to_native());
+            progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
+        }
+        self.progress = progress;
+        let is_one_item = self.is_one_item(table);
+        let progress = &mut self.progress;
         progress.scanned_count += u64::from(page.scanned_count.to_native());
-        progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
+        progress.stored_bytes = progress.stored_bytes.saturating_add(item_bytes as usize);
         progress.resume = page.resume.as_ref().map(|key| key.to_vec());
+        // Its key would be no valid `ExclusiveStartKey`.
+        if is_one_item && progress.scanned_count > 0 {
+            return Ok(self.respond(context));
+        }
 
         let is_full = progress.item_bytes >= self.item_bytes_max
-            || self.limit.is_some_and(|limit| progress.scanned_count >= limit);
+            || self.limit.is_some_and(|limit| progress.scanned_count >= limit)
+            || (progress.stored_bytes >= entries::STORED_BYTES_MAX && progress.last_key.is_some());
         if !is_full && let next @ Some(_) = Position::after(page) {
-            if let Some(item) = last_item {
+            if let Some(&item) = rows.last() {
                 let index_keys = index.into_iter().flat_map(|it| it.index.schema.keys());
                 progress.last_item_key =
                     key_attributes(table.schema.keys().chain(index_keys), item);
@@ -458,8 +512,17 @@ impl Page {
         }
     }
 
+    fn consumed(&self, context: &Context) -> Consumed {
+        let Progress { item_bytes, fetched_bytes, fetched, .. } = self.progress;
+        let units = self.price()(item_bytes - fetched_bytes);
+        let Some(IndexRead { index, .. }) = IndexRead::of(context) else { return units.into() };
+        let (name, is_local) = (index.name.clone(), index.is_local);
+        let index = IndexUnits { name, is_local, halves: units.halves, vector_bytes: None };
+        Consumed::new(fetched, [index])
+    }
+
     fn respond(&self, context: &Context) -> Next {
-        let Progress { items, count, scanned_count, item_bytes, last_key, .. } = &self.progress;
+        let Progress { items, count, scanned_count, last_key, .. } = &self.progress;
         let mut body = ObjectWriter::new();
         body.literal("Count", count);
         if !self.is_count_only() {
@@ -469,12 +532,7 @@ impl Page {
             body.item("LastEvaluatedKey", ItemRef::trusted(key));
         }
         body.literal("ScannedCount", scanned_count);
-        let price = if self.consistent { Units::strong_read } else { Units::eventual_read };
-        let (name, units) = (&self.table_name[0], price(*item_bytes));
-        match IndexRead::of(context) {
-            Some(it) => self.report.write_for_index(&mut body, name, it.index, units),
-            None => self.report.write(&mut body, name, units),
-        }
+        self.report.write(&mut body, &self.table_name[0], self.consumed(context));
         Next::Done(body.finish())
     }
 }
@@ -485,8 +543,8 @@ fn table_of_rows(context: &Context) -> u64 {
 }
 
 /// Checks a query's key condition and filter against the key of its table or index.
-fn bind(clauses: &Clauses, table: &TableRecord, index: Option<IndexRead<'_>>) -> Result<Bound> {
-    let index = index.map(|it| &it.index.schema);
+fn bind(clauses: &Clauses, table: &TableRecord, read: Option<IndexRead<'_>>) -> Result<Bound> {
+    let index = read.map(|it| &it.index.schema);
     let (partition, sort) = match index {
         Some(index) => (&index.partition[..], &index.sort[..]),
         None => (std::slice::from_ref(&table.schema.partition), table.schema.sort.as_slice()),
@@ -500,6 +558,7 @@ fn bind(clauses: &Clauses, table: &TableRecord, index: Option<IndexRead<'_>>) ->
             "{filter} can only contain non-primary key attributes: Primary key attribute: {name}"
         )));
     }
+    read.map(|it| it.check_filter(&clauses.condition_attributes)).transpose()?;
     let Some(index) = index else {
         return Ok(Bound { partition_key: equal.remove(0), sort_key, ..Bound::default() });
     };
@@ -548,7 +607,7 @@ fn check_query_start(
 }
 
 fn invalid_start(problem: &str) -> Error {
-    Error::validation(format!("The provided starting key is invalid: {problem}"))
+    Error::validation(format!("{INVALID_START}: {problem}"))
 }
 
 impl Operation for Page {

@@ -17,7 +17,7 @@ use rkyv::rancor::Failure;
 use super::Context;
 use super::capacity::{Consumed, Report};
 use super::key::key_of_key;
-use super::names::checked_table_name;
+use super::names::{checked_table_name, is_table_name};
 use super::needs::{Asked, Asker, Keys, Need};
 use super::write_request::{Action, WriteRequest};
 use crate::auth::Right;
@@ -54,26 +54,40 @@ impl<'a> Source<'a> {
 
     /// Call it after [`Params::finish`], which bounds the statement's length.
     pub(super) fn parse(self) -> Result<Prepared> {
-        let Source { text, parameters, namespace, return_old_on_failure } = self;
+        let encoded = self.encoded_parameters()?;
+        self.parse_with(&encoded)
+    }
+
+    pub(super) fn encoded_parameters(&self) -> Result<Vec<Vec<u8>>> {
         let mut total_bytes = 0;
-        let decode = |raw| {
-            let value = decode_value(raw)?;
+        let decode = |raw: &Raw<'_>| {
+            let value = decode_value(raw).map_err(|it| partiql::parameter_error(raw.get(), it))?;
             total_bytes += value.len();
             match total_bytes > EXPRESSION_VALUE_BYTES_MAX {
                 true => Err(Error::validation("The parameters of the statement exceed 2 MB")),
                 false => Ok(value),
             }
         };
-        let encoded = parameters.into_iter().map(decode).collect::<Result<Vec<_>>>()?;
+        self.parameters.iter().map(decode).collect()
+    }
+
+    pub(super) fn parse_with(self, encoded: &[Vec<u8>]) -> Result<Prepared> {
+        let Source { text, namespace, return_old_on_failure, .. } = self;
         let values = encoded.iter().map(|value| ValueRef::trusted(value).to_value()).collect();
         let mut statement = partiql::parse(&text, values)?;
+        // An ARN is no name here.
+        if !is_table_name(&statement.table) {
+            return Err(Error::validation(
+                "Table name should be within the length [3, 255] and only contain 'a-z', 'A-Z', '0-9', '-', '_', '.'.",
+            ));
+        }
         // A bad name fails only its own statement, so its violations are kept apart from the request's.
         let names = Params::of_body(b"{}")?;
         statement.table =
             namespace.qualify(&checked_table_name(&names, "TableName", &statement.table));
         statement.index = statement.index.map(|it| checked_table_name(&names, "IndexName", &it));
         names.check_constraints()?;
-        let fingerprint = Fingerprint::new(&text, &encoded);
+        let fingerprint = Fingerprint::new(&text, encoded);
         // DynamoDB does not return the item that an INSERT duplicates.
         let return_old_on_failure =
             return_old_on_failure && !matches!(statement.verb, Verb::Insert(_));
@@ -234,7 +248,7 @@ impl Prepared {
     pub(super) fn failure(&self, error: Error) -> Error {
         match (&self.statement.verb, error.exception) {
             (Verb::Insert(_), Exception::ConditionalCheckFailed) => {
-                Error::new(Exception::DuplicateItem, "An item with this primary key already exists")
+                Error::new(Exception::DuplicateItem, "Duplicate primary key exists in table")
             }
             _ => error,
         }

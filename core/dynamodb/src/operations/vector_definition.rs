@@ -3,7 +3,7 @@
 use forebay_core::admission::Capacity;
 use forebay_core::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use forebay_core::table::{Index, IndexSchema, KeyAttribute, KeyType, Projected};
-use forebay_core::vector::{Distance, VectorSchema};
+use forebay_core::vector::{DIMENSIONS_MAX, Distance, VECTOR_INDEXES_MAX, VectorSchema};
 use serde_json::{Value, json};
 
 use super::create_table::Named;
@@ -88,10 +88,40 @@ impl VectorDefinition {
             .to_schema())
     }
 
-    pub(super) fn index(&self, types: &Named, billing: Capacity) -> Result<Index> {
+    /// Adds the index to its table's.
+    pub(super) fn add_to(
+        &self,
+        indexes: &mut Vec<Index>,
+        types: &Named,
+        billing: Capacity,
+    ) -> Result<()> {
         check_billing(billing)?;
-        let (name, schema, projected) = (self.name.clone(), self.schema(types)?, self.projected()?);
-        Ok(Index { name, schema, projected, is_local: false, declared_capacity: None })
+        let others = || indexes.iter().filter_map(|it| it.schema.vector());
+        let problem = if self.dimensions > DIMENSIONS_MAX {
+            format!("Number of dimensions must be between 1 and {DIMENSIONS_MAX} inclusive.")
+        } else if others().count() >= VECTOR_INDEXES_MAX {
+            format!("VectorIndex count exceeds the per-table limit of {VECTOR_INDEXES_MAX}")
+        } else if others()
+            .any(|it| it.attribute == self.attribute && it.dimensions != self.dimensions)
+        {
+            format!(
+                "Conflicting attribute definition for '{}'. All VectorIndexes on the same vector attribute must use \
+                 the same dimensions.",
+                self.attribute
+            )
+        } else {
+            let (name, schema, projected) =
+                (self.name.clone(), self.schema(types)?, self.projected()?);
+            indexes.push(Index {
+                name,
+                schema,
+                projected,
+                is_local: false,
+                declared_capacity: None,
+            });
+            return Ok(());
+        };
+        Err(Error::invalid_parameter(problem))
     }
 }
 
@@ -140,7 +170,7 @@ impl VectorUpdate {
                     "Attempting to create an index which already exists",
                 ));
             }
-            VectorUpdate::Create(new) => indexes.push(new.index(types, billing)?),
+            VectorUpdate::Create(new) => new.add_to(indexes, types, billing)?,
             VectorUpdate::Delete(name) => {
                 let Some(at) = indexes.iter().position(|it| it.name == *name && it.is_vector())
                 else {

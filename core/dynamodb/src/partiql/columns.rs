@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use forebay_core::expression::{Path, Projection, Step};
+use forebay_core::expression::{ExpressionError, Path, Projection, Step};
 use forebay_core::item::{ItemRef, ValueRef};
 
 use super::PARAMETER;
 use crate::error::{Error, Result};
-use crate::expression::{attribute_of, compile_error};
+use crate::expression::{attribute_of, compile_error, shown_path};
 use crate::json::{ObjectWriter, write_item, write_value};
 
 /// The default is `*`.
@@ -29,9 +29,10 @@ impl Columns {
         let mut names = BTreeSet::new();
         if let Some((name, _)) = paths.iter().find(|(name, _)| !names.insert(name)) {
             return Err(Error::validation(format!(
-                "Two columns of the SELECT have the name {name}"
+                "Duplicate identifiers in select clause: {name}"
             )));
         }
+        check_no_overlap(&paths)?;
         let attributes: BTreeSet<&str> = paths.iter().map(|(_, path)| attribute_of(path)).collect();
         let projection =
             Projection::new(attributes).map_err(|error| compile_error(PARAMETER, &error))?;
@@ -56,6 +57,23 @@ impl Columns {
         }
         out.append(&mut row.finish());
     }
+}
+
+/// Fails if one path lies inside another. DynamoDB names the later one first.
+fn check_no_overlap(columns: &[(String, Path)]) -> Result<()> {
+    let mut paths = Vec::from_iter(columns.iter().map(|it| &it.1).zip(0..));
+    paths.sort_unstable();
+    let Some(&[mut one, mut two]) =
+        paths.windows(2).find(|it| it[1].0.steps().starts_with(it[0].0.steps()))
+    else {
+        return Ok(());
+    };
+    if one.1 < two.1 {
+        (one, two) = (two, one);
+    }
+    let error =
+        ExpressionError::PathsOverlap { first: shown_path(one.0), second: shown_path(two.0) };
+    Err(compile_error(PARAMETER, &error))
 }
 
 fn column_name(path: &Path) -> String {

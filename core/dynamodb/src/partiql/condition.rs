@@ -10,7 +10,9 @@
 use forebay_core::expression::{Comparison, Operand, Path, ValueType};
 use forebay_core::item::Value;
 
-use super::parser::{Parser, arguments, needs_path, unrecognized};
+use super::lexer::Token;
+use super::malformed;
+use super::parser::{Parser, arguments, needs_path};
 use crate::error::{Error, Result};
 use crate::expression::{Node, check_bounds};
 
@@ -68,8 +70,19 @@ impl Parser<'_> {
         self.accept("WHERE").then(|| self.disjunction()?.condition()).transpose()
     }
 
+    /// Fails if the statement ends after an infix operator.
+    fn check_right_side(&self) -> Result<()> {
+        match self.peek(0) {
+            Token::End => Err(malformed("Missing right-hand side expression of infix operator")),
+            _ => Ok(()),
+        }
+    }
+
     fn accept_operator(&mut self, keyword: &str) -> Result<bool> {
         let is_next = self.accept(keyword);
+        if is_next && keyword != "NOT" {
+            self.check_right_side()?;
+        }
         self.operators += usize::from(is_next);
         match self.operators > OPERATORS_MAX {
             true => Err(Error::validation(format!(
@@ -105,6 +118,7 @@ impl Parser<'_> {
 
     fn predicate(&mut self, left: Term) -> Result<Term> {
         if let Some((_, how)) = COMPARISONS.into_iter().find(|(symbol, _)| self.accept(symbol)) {
+            self.check_right_side()?;
             return compare(left, how, self.term()?).map(Term::Condition);
         }
         let is_type_test = self.accept("IS");
@@ -135,8 +149,7 @@ impl Parser<'_> {
         }
         match TYPES.into_iter().find(|(name, _)| self.accept(name)) {
             Some((_, is)) => Ok(Node::Type(operand, is)),
-            None => Err(self
-                .expected("MISSING, NULL, BOOLEAN, BLOB, STRING, NUMERIC, STRUCT, TUPLE or LIST")),
+            None => Err(malformed("Expected type name")),
         }
     }
 
@@ -160,11 +173,13 @@ impl Parser<'_> {
     }
 
     fn term(&mut self) -> Result<Term> {
+        let start = self.position;
         if self.accept("(") {
             let term = self.nested(Parser::disjunction)?;
             self.expect(")").map(|()| term)
         } else if let Some(name) = self.accept_function() {
-            function(&name, self.list_until(")", Parser::operand)?)
+            function(&name, self.list_until(")", Parser::operand)?)?
+                .ok_or_else(|| self.unrecognized(start, &name))
         } else if self.is_at_name() {
             Ok(Term::Operand(Operand::Path(self.path()?)))
         } else {
@@ -184,10 +199,11 @@ fn compare(left: Term, how: Comparison, right: Term) -> Result<Node> {
     }
 }
 
-fn function(name: &str, given: Vec<Operand>) -> Result<Term> {
+/// None if there is no such function.
+fn function(name: &str, given: Vec<Operand>) -> Result<Option<Term>> {
     let path = |given| arguments(name, given).and_then(|[operand]| path_of(name, operand));
-    Ok(Term::Condition(match name {
-        "size" => return Ok(Term::Operand(Operand::Size(path(given)?))),
+    Ok(Some(Term::Condition(match name {
+        "size" => return Ok(Some(Term::Operand(Operand::Size(path(given)?)))),
         "attribute_exists" => Node::Exists(path(given)?),
         "attribute_not_exists" => Node::Exists(path(given)?).negated(),
         "begins_with" => arguments(name, given).map(|[a, b]| Node::BeginsWith(a, b))?,
@@ -202,8 +218,8 @@ fn function(name: &str, given: Vec<Operand>) -> Result<Term> {
                 ));
             }
         },
-        _ => return Err(unrecognized(name)),
-    }))
+        _ => return Ok(None),
+    })))
 }
 
 fn path_of(function: &str, operand: Operand) -> Result<Path> {

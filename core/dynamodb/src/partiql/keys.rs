@@ -50,8 +50,8 @@ pub(crate) fn item_key(
 pub(crate) struct KeyRange {
     pub(crate) condition: KeyCondition,
     pub(crate) is_descending: bool,
-    /// It fixes every attribute of the schema.
-    pub(crate) is_one_key: bool,
+    /// The attributes of the key that ends the range, if the range includes its bound.
+    pub(crate) end: Option<Vec<u8>>,
 }
 
 /// The key ranges to read, in the order of the results. None if only a scan can find the items.
@@ -80,7 +80,7 @@ pub(crate) fn plan(
     );
     let count = schema.partition.len();
     branches.iter_mut().for_each(Branch::keep_one_range);
-    branches.sort_by_key(|it| it.0.map(|test| test.and_then(Test::low)));
+    branches.sort_by_key(|it| it.0.map(|test| test.map(|it| (it.low(), it.excludes_low()))));
     branches.dedup();
     let mut partitions: Vec<Vec<Branch<'_>>> =
         branches.chunk_by(|a, b| a.0[..count] == b.0[..count]).map(<[_]>::to_vec).collect();
@@ -133,7 +133,9 @@ fn directions(
                 true => {
                     "ORDER BY takes the key attributes in the index's order, with one direction for each of its two keys"
                 }
-                false => "ORDER BY must include the partition key if the SELECT reads several",
+                false => {
+                    "Must have hash key in ORDER BY clause when more than one hash key condition specified in WHERE clause."
+                }
             }));
         }
         unordered = &unordered[1..];
@@ -160,13 +162,33 @@ impl<'a> Test<'a> {
         }
     }
 
-    /// Whether every matching key is below `key`.
-    fn is_below(self, key: &[u8]) -> bool {
+    fn excludes_low(self) -> bool {
+        matches!(self, Test::Compare(Comparison::Greater, _))
+    }
+
+    /// The last key that matches, in the direction of the read.
+    fn last(self, is_descending: bool) -> Option<&'a Value> {
+        use Comparison::{Equal, GreaterOrEqual, LessOrEqual};
+        match (self, is_descending) {
+            (Test::Compare(Equal | LessOrEqual, last) | Test::Between(_, last), false)
+            | (Test::Compare(Equal | GreaterOrEqual, last) | Test::Between(last, _), true) => {
+                Some(last)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether every matching key is below every key that matches `next`.
+    fn is_below(self, next: Test<'a>) -> bool {
+        let Some(low) = next.low() else { return false };
         match self {
             Test::Compare(Comparison::Greater | Comparison::GreaterOrEqual, _) => false,
-            Test::Compare(_, high) | Test::Between(_, high) => key_form(high) < key,
+            Test::Compare(Comparison::Less, high) => key_form(high) <= low,
+            Test::Compare(_, high) | Test::Between(_, high) => {
+                key_form(high) < low || (key_form(high) == low && next.excludes_low())
+            }
             Test::BeginsWith(prefix) => {
-                key_form(prefix) < key && !key.starts_with(key_form(prefix))
+                key_form(prefix) < low && !low.starts_with(key_form(prefix))
             }
         }
     }
@@ -223,7 +245,7 @@ impl<'a> Branch<'a> {
     fn ends_before(&self, next: &Branch<'a>) -> bool {
         let differing = self.0.into_iter().zip(next.0).find(|(own, next)| own != next);
         let Some((Some(own), Some(next))) = differing else { return false };
-        next.low().is_some_and(|low| own.is_below(low))
+        own.is_below(next)
     }
 
     fn check_types(&self, schema: &IndexSchema) -> Result<()> {
@@ -245,8 +267,12 @@ impl<'a> Branch<'a> {
             })
         });
         let node = nodes.reduce(Node::and).expect("only a scan lacks the partition key");
-        let is_one_key = (0..schema.keys().count()).all(|at| self.value(at).is_some());
-        Ok(KeyRange { condition: KeyCondition::new(node)?, is_descending, is_one_key })
+        let last = |(key, test): (&KeyAttribute, Option<Test<'_>>)| {
+            Some((key.name.clone(), test?.last(is_descending)?.clone()))
+        };
+        let end = schema.keys().zip(self.0).map(last).collect::<Option<_>>();
+        let end = end.and_then(|attributes| Item(attributes).to_bytes().ok());
+        Ok(KeyRange { condition: KeyCondition::new(node)?, is_descending, end })
     }
 }
 
@@ -336,11 +362,16 @@ fn key_form(value: &Value) -> &[u8] {
 }
 
 fn check_type(key: &KeyAttribute, value: &Value) -> Result<()> {
-    match value.type_name() == key.key_type.name() {
-        true => Ok(()),
-        false => Err(Error::validation(format!(
-            "The value has the wrong type for the key attribute {}",
-            key.name
-        ))),
-    }
+    let name = &key.name;
+    Err(Error::validation(match value.type_name() {
+        found if found == key.key_type.name() => return Ok(()),
+        "S" | "N" | "B" => {
+            format!(
+                "Key attribute's data type should match its data type in table's schema: Key {name}"
+            )
+        }
+        found => {
+            format!("Key value must be of type S, N, or B. Key name: {name}, Key type: {found}")
+        }
+    }))
 }

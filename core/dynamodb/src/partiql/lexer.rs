@@ -1,7 +1,9 @@
 //! Splits a statement into tokens, and drops its comments.
 
+use std::ops::Range;
+
 use super::malformed;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 const PAIRS: [&str; 7] = ["<<", ">>", "<>", "!=", "<=", ">=", "||"];
 const SINGLES: &str = "()[]{},.:;*/%+-=<>?";
@@ -20,8 +22,13 @@ pub(super) enum Token<'a> {
     End,
 }
 
-/// All tokens; the last one is [`Token::End`].
-pub(super) fn tokenize(statement: &str) -> Result<Vec<Token<'_>>> {
+/// DynamoDB names no cause for text that is no token.
+fn no_token() -> Error {
+    malformed("")
+}
+
+/// All tokens with their bytes in the statement; the last one is [`Token::End`].
+pub(super) fn tokenize(statement: &str) -> Result<Vec<(Token<'_>, Range<usize>)>> {
     let mut tokens = Vec::new();
     let mut rest = skip_blanks(statement)?;
     while let Some(first) = rest.chars().next() {
@@ -33,15 +40,20 @@ pub(super) fn tokenize(statement: &str) -> Result<Vec<Token<'_>>> {
                 let length = rest.bytes().take_while(is_part).count();
                 (Token::Word(&rest[..length]), length)
             }
-            _ if let Some(length) = number_length(rest) => (Token::Number(&rest[..length]), length),
+            _ if let Some(length) = number_length(rest) => match has_huge_exponent(&rest[..length])
+            {
+                true => return Err(no_token()),
+                false => (Token::Number(&rest[..length]), length),
+            },
             _ if PAIRS.iter().any(|pair| rest.starts_with(pair)) => (Token::Symbol(&rest[..2]), 2),
             _ if SINGLES.contains(first) => (Token::Symbol(&rest[..1]), 1),
-            _ => return Err(malformed(format_args!("Invalid character: {first}"))),
+            _ => return Err(no_token()),
         };
-        tokens.push(token);
+        let start = statement.len() - rest.len();
+        tokens.push((token, start..start + length));
         rest = skip_blanks(&rest[length..])?;
     }
-    tokens.push(Token::End);
+    tokens.push((Token::End, statement.len()..statement.len()));
     Ok(tokens)
 }
 
@@ -51,8 +63,7 @@ fn skip_blanks(mut text: &str) -> Result<&str> {
         if text.starts_with("--") {
             text = text.trim_start_matches(|it| it != '\n' && it != '\r');
         } else if let Some(comment) = text.strip_prefix("/*") {
-            (_, text) =
-                comment.split_once("*/").ok_or_else(|| malformed("Unterminated comment"))?;
+            (_, text) = comment.split_once("*/").ok_or_else(no_token)?;
         } else {
             return Ok(text);
         }
@@ -64,14 +75,20 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize)> {
     let (mut content, mut rest) = (String::new(), text);
     loop {
         let part;
-        (part, rest) =
-            rest[1..].split_once(quote).ok_or_else(|| malformed("Unterminated quote"))?;
+        (part, rest) = rest[1..].split_once(quote).ok_or_else(no_token)?;
         content.push_str(part);
         if !rest.starts_with(quote) {
             return Ok((content, text.len() - rest.len()));
         }
         content.push(quote);
     }
+}
+
+/// Whether a number's exponent or scale exceeds 32 bits, so that DynamoDB's PartiQL cannot read it at all.
+pub(super) fn has_huge_exponent(number: &str) -> bool {
+    let Some((digits, exponent)) = number.split_once(['e', 'E']) else { return false };
+    let decimals = digits.split_once('.').map_or(0, |(_, decimals)| decimals.len() as i32);
+    exponent.parse().ok().and_then(|exponent| decimals.checked_sub(exponent)).is_none()
 }
 
 /// The length of the number that `text` begins with, such as `1`, `1.`, `.5` or `1.5e-3`.

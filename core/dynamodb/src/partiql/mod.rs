@@ -24,6 +24,7 @@ use crate::error::{Error, Result};
 use crate::expression::{CompiledUpdate, Node};
 pub(crate) use columns::Columns;
 pub(crate) use keys::{KeyRange, check_order, item_key, plan};
+pub(crate) use literal::parameter_error;
 pub(crate) use parser::parse;
 pub(crate) use token::{Fingerprint, Position};
 

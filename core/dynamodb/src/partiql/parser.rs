@@ -9,6 +9,9 @@
 //!   path      = name { "." name | "[" digits "]" | "[" 'text' "]" }                name = word | "name"
 //! ```
 
+use std::fmt::Display;
+use std::ops::Range;
+
 use forebay_core::expression::Path;
 use forebay_core::item::{Item, Value};
 use forebay_core::message::ReturnValues;
@@ -23,20 +26,44 @@ const DEPTH_MAX: usize = 64;
 /// Words that are names only in quotes.
 const KEYWORDS: &str = "AND AS BETWEEN BY DELETE DISTINCT FALSE FROM GROUP HAVING IN INSERT INTO IS JOIN LIKE \
                         LIMIT MISSING NOT NULL OFFSET OR ORDER REMOVE RETURNING SELECT SET TRUE UPDATE VALUE WHERE";
+/// What DynamoDB says of these words where a value must stand. It takes some for the start of a construct.
+const MISPLACED: [(&str, &str); 10] = [
+    ("AND BETWEEN IN IS LIKE OR", "Unexpected operator"),
+    ("SELECT", "Unexpected term"),
+    ("UPDATE", "Expected identifier for simple path"),
+    ("DELETE", "Expected FROM after DELETE"),
+    ("VALUES", "Expected LEFT_PAREN for row value constructor"),
+    ("DATE", "Expected date string followed by the keyword DATE, found SYMBOL"),
+    (
+        "TIME",
+        "Expected time string followed by the keyword TIME OR TIME WITH TIME ZONE, found SYMBOL",
+    ),
+    ("CAST", "Missing left parenthesis after cast"),
+    ("COUNT SIZE TABLE", "Unexpected keyword"),
+    (KEYWORDS, "Unexpected keyword"),
+];
 
 /// Parses a statement. Each `?` stands for the next of the `parameters`.
 pub(crate) fn parse(text: &str, parameters: Vec<Value>) -> Result<Statement> {
     let tokens = tokenize(text)?;
     let parameters = parameters.into_iter();
-    let mut parser =
-        Parser { tokens, position: 0, parameters, depth: 0, operators: 0, operands: Vec::new() };
+    let mut parser = Parser {
+        text,
+        tokens,
+        position: 0,
+        parameters,
+        depth: 0,
+        operators: 0,
+        operands: Vec::new(),
+    };
     let statement = parser.statement()?;
     parser.finish()?;
-    if parser.parameters.len() > 0 {
+    // DynamoDB ignores an INSERT's spare parameters.
+    if parser.parameters.len() > 0 && !matches!(statement.verb, Verb::Insert(_)) {
         return Err(parameter_count_mismatch());
     }
     if statement.index.is_some() && !matches!(statement.verb, Verb::Select { .. }) {
-        return Err(Error::validation("Only a SELECT can name an index"));
+        return Err(Error::validation("This operation is not supported on an index"));
     }
     // DynamoDB reports what is wrong with the operands before it looks for the table.
     statement.condition.clone().map(compile).transpose()?;
@@ -44,8 +71,10 @@ pub(crate) fn parse(text: &str, parameters: Vec<Value>) -> Result<Statement> {
 }
 
 pub(super) struct Parser<'t> {
-    tokens: Vec<Token<'t>>,
-    position: usize,
+    text: &'t str,
+    tokens: Vec<(Token<'t>, Range<usize>)>,
+    /// Of the next token.
+    pub(super) position: usize,
     pub(super) parameters: std::vec::IntoIter<Value>,
     depth: usize,
     /// The logical operators so far.
@@ -57,7 +86,31 @@ pub(super) struct Parser<'t> {
 /// What all grammars share.
 impl<'t> Parser<'t> {
     pub(super) fn peek(&self, ahead: usize) -> &Token<'t> {
-        &self.tokens[(self.position + ahead).min(self.tokens.len() - 1)]
+        &self.tokens[(self.position + ahead).min(self.tokens.len() - 1)].0
+    }
+
+    /// An error that names the line, column and length of the token at `position`.
+    pub(super) fn error_at(&self, position: usize, problem: impl Display) -> Error {
+        let bytes = self.tokens[position.min(self.tokens.len() - 1)].1.clone();
+        let lines = self.text[..bytes.start].split('\n');
+        let (line, before) = lines.enumerate().last().unwrap_or_default();
+        let (column, length) = (before.chars().count() + 1, self.text[bytes].chars().count());
+        Error::validation(format!("{problem} at {}:{column}:{length}", line + 1))
+    }
+
+    /// The error for a next token that begins no value, unless it is an ordinary name.
+    pub(super) fn misplaced(&self) -> Option<Error> {
+        let problem = match self.peek(0) {
+            Token::Word(_) => {
+                MISPLACED.iter().find(|it| it.0.split(' ').any(|word| self.is_at(word)))?.1
+            }
+            Token::Name(_) => return None,
+            Token::Symbol("=" | "<>" | "!=" | "<" | "<=" | ">" | ">=" | "/" | "%" | "||") => {
+                "Unexpected operator"
+            }
+            _ => "Unexpected term",
+        };
+        Some(malformed(problem))
     }
 
     pub(super) fn advance(&mut self) -> Token<'t> {
@@ -136,6 +189,11 @@ impl<'t> Parser<'t> {
         Some(name)
     }
 
+    /// The error for a call of `function`, whose name is the token at `position`.
+    pub(super) fn unrecognized(&self, position: usize, function: &str) -> Error {
+        self.error_at(position, format_args!("Unrecognized function: {function}"))
+    }
+
     pub(super) fn is_at_name(&self) -> bool {
         match self.peek(0) {
             Token::Word(word) => !KEYWORDS.split(' ').any(|it| it.eq_ignore_ascii_case(word)),
@@ -152,7 +210,7 @@ impl<'t> Parser<'t> {
         let name = match self.peek(0) {
             Token::Word(word) => (*word).to_owned(),
             Token::Name(name) => name.clone(),
-            _ => return Err(self.expected("a name")),
+            _ => return Err(malformed("Invalid path dot component")),
         };
         self.position += 1;
         not_empty(name)
@@ -186,7 +244,8 @@ impl Parser<'_> {
         } else if self.accept("INSERT") {
             self.insert()
         } else if self.accept("UPDATE") {
-            let source = self.source()?;
+            let source = self.target()?;
+            self.reject_alias()?;
             let verb = Verb::Update(self.actions()?);
             let condition = self.where_clause()?;
             self.write(source, verb, condition)
@@ -195,21 +254,27 @@ impl Parser<'_> {
             let verb = Verb::Update(self.actions()?);
             self.write(source, verb, condition)
         } else if self.accept("DELETE") {
-            self.expect("FROM")?;
-            let (source, condition) = (self.source()?, self.where_clause()?);
+            if !self.accept("FROM") {
+                return Err(malformed("Expected FROM after DELETE"));
+            }
+            let source = self.target()?;
+            self.reject_alias()?;
+            let condition = self.where_clause()?;
             self.write(source, Verb::Delete, condition)
         } else if self.accept("EXISTS") {
             self.expect("(")?;
             self.expect("SELECT")?;
             let select = self.select()?;
             self.expect(")").map(|()| Statement { verb: Verb::Exists, ..select })
+        } else if matches!(self.peek(1), Token::Word(word) if word.eq_ignore_ascii_case("IS")) {
+            Err(Error::validation("Unsupported operation: IsType"))
         } else {
-            Err(malformed("Expected SELECT, INSERT, UPDATE, DELETE or EXISTS"))
+            Err(malformed("Expected data manipulation"))
         }
     }
 
     fn finish(&mut self) -> Result<()> {
-        let clauses = ["LIMIT", "OFFSET", "GROUP", "HAVING", "JOIN", "ORDER"];
+        let clauses = ["LIMIT", "OFFSET", "GROUP", "HAVING", "JOIN"];
         if let Some(clause) = clauses.into_iter().find(|clause| self.is_at(clause)) {
             return Err(Error::validation(format!(
                 "The statement cannot have the clause {clause}"
@@ -218,12 +283,17 @@ impl Parser<'_> {
         self.accept(";");
         match self.peek(0) {
             Token::End => Ok(()),
-            _ => Err(self.expected("the end of the statement")),
+            _ => Err(leftover()),
         }
     }
 
     fn select(&mut self) -> Result<Statement> {
-        let paths = if self.accept("*") { Vec::new() } else { self.list(Parser::path)? };
+        let columns = self.list(Parser::column)?;
+        if columns.len() > 1 && columns.contains(&None) {
+            return Err(malformed(
+                "Other expressions may not be present in the select list when '*' is used without dot notation.",
+            ));
+        }
         self.reject_alias()?;
         self.expect("FROM")?;
         let (table, index) = self.source()?;
@@ -236,19 +306,38 @@ impl Parser<'_> {
                 let is_descending = !parser.accept("ASC") && parser.accept("DESC");
                 Ok(Order { attribute, is_descending })
             })?;
+            if self.is_at("WHERE") {
+                return Err(leftover());
+            }
             if condition.is_none() {
                 return Err(Error::validation("ORDER BY needs a WHERE clause"));
             }
         }
-        let verb = Verb::Select { columns: Columns::new(paths)?, order };
+        let verb =
+            Verb::Select { columns: Columns::new(columns.into_iter().flatten().collect())?, order };
         Ok(Statement { table, index, verb, condition, returning: ReturnValues::None })
+    }
+
+    /// None for `*`.
+    fn column(&mut self) -> Result<Option<Path>> {
+        match *self.peek(1) == Token::Symbol("(") {
+            true => Err(self.error_at(self.position, "Unexpected path component")),
+            false => (!self.accept("*")).then(|| self.path()).transpose(),
+        }
     }
 
     fn insert(&mut self) -> Result<Statement> {
         self.expect("INTO")?;
-        let (table, index) = self.source()?;
+        let start = self.position;
+        let (table, index) = self.target()?;
+        if index.is_some() {
+            return Err(self.error_at(start, "FROM clause may only contain a single table name"));
+        }
+        if self.is_at_name() && !self.is_at("VALUES") {
+            return Err(leftover());
+        }
         self.expect("VALUE")?;
-        let Value::M(attributes) = self.value()? else {
+        let Value::M(attributes) = self.item()? else {
             return Err(Error::validation("INSERT needs a map as its VALUE, such as {'id': 1}"));
         };
         if self.is_at("RETURNING") {
@@ -291,16 +380,30 @@ impl Parser<'_> {
         found.ok_or_else(|| self.expected(&keywords.join(" or ")))
     }
 
-    /// A table, and one of its indexes.
-    fn source(&mut self) -> Result<(String, Option<String>)> {
+    /// The table of a write. DynamoDB parses an index there too.
+    fn target(&mut self) -> Result<(String, Option<String>)> {
+        if !self.is_at_name() {
+            return Err(malformed("Expected identifier for simple path"));
+        }
         let table = self.name()?;
         let index = self.accept(".").then(|| self.component()).transpose()?;
-        if self.is_at(".") {
-            return Err(Error::validation(
-                "A path may contain at most 2 components in the FROM clause",
-            ));
+        match self.is_at(".") {
+            true => {
+                Err(Error::validation("A path may contain at most 2 components in the FROM clause"))
+            }
+            false => Ok((table, index)),
         }
-        self.reject_alias().map(|()| (table, index))
+    }
+
+    /// A table, and one of its indexes.
+    fn source(&mut self) -> Result<(String, Option<String>)> {
+        if !self.is_at_name()
+            && let Some(error) = self.misplaced()
+        {
+            return Err(error);
+        }
+        let source = self.target()?;
+        self.reject_alias().map(|()| source)
     }
 
     fn reject_alias(&self) -> Result<()> {
@@ -310,6 +413,10 @@ impl Parser<'_> {
             Ok(())
         }
     }
+}
+
+fn leftover() -> Error {
+    malformed("Unexpected token after expression")
 }
 
 fn not_empty(name: String) -> Result<String> {
@@ -344,10 +451,6 @@ pub(super) fn needs_path(function: &str) -> Error {
     ))
 }
 
-pub(super) fn unrecognized(function: &str) -> Error {
-    Error::validation(format!("Unrecognized function: {function}"))
-}
-
 pub(super) fn parameter_count_mismatch() -> Error {
-    Error::validation("Parameters must have one value for each ? in the statement")
+    Error::validation("Number of parameters in request and statement don't match.")
 }

@@ -1,7 +1,7 @@
 //! The grammar of an UPDATE's actions.
 //!
 //! ```text
-//!   actions  = clause { clause }                    clause = SET path "=" assigned, … | REMOVE path, …
+//!   actions  = clause { clause }                    clause = SET path "=" assigned, … | REMOVE path
 //!   assigned = ( set_add | set_delete ) "(" path "," value ")" | sum
 //!   sum      = operand [ ( "+" | "-" ) operand ]
 //!   operand  = path | value | ( list_append | if_not_exists ) "(" sum "," sum ")" | "(" sum ")"
@@ -12,7 +12,7 @@ use forebay_core::item::Value;
 
 use super::PARAMETER;
 use super::lexer::Token;
-use super::parser::{Parser, arguments, needs_path, unrecognized};
+use super::parser::{Parser, arguments, needs_path};
 use crate::error::{Error, Result};
 use crate::expression::{CompiledUpdate, attribute_of};
 
@@ -27,7 +27,7 @@ impl Parser<'_> {
                     "SET" => self.assignment(update, path)?,
                     _ => update.remove(path),
                 };
-                if !self.accept(",") {
+                if clause == "REMOVE" || !self.accept(",") {
                     break;
                 }
             }
@@ -50,18 +50,27 @@ impl Parser<'_> {
 
     /// The set that `set_add` or `set_delete` applies to its target.
     fn members(&mut self, function: &str, target: &Path) -> Result<Value> {
+        let name_at = self.position - 1;
         self.expect("(")?;
+        let first_at = self.position;
         let given = self.list_until(")", |parser| simple(parser.sum()?))?;
-        Err(Error::validation(match &given[..] {
+        let (position, problem) = match &given[..] {
             [UpdateOperand::Path(path), second] if path == target => match second {
                 UpdateOperand::Value(set @ (Value::Ss(_) | Value::Ns(_) | Value::Bs(_))) => {
                     return Ok(set.clone());
                 }
-                _ => format!("The second argument to {function} must be a value with type SET"),
+                _ => (
+                    first_at,
+                    format!("The second argument to {function} must be a value with type SET"),
+                ),
             },
-            [_, _] => format!("The first argument to {function} must equal the assignment value"),
-            _ => format!("{function} must have exactly two arguments"),
-        }))
+            [_, _] => (
+                name_at,
+                format!("The first argument to {function} must equal the assignment value"),
+            ),
+            _ => (name_at, format!("{function} must have exactly two arguments")),
+        };
+        Err(self.error_at(position, problem))
     }
 
     fn sum(&mut self) -> Result<SetValue> {
@@ -87,6 +96,7 @@ impl Parser<'_> {
             let value = self.nested(Parser::sum)?;
             return self.expect(")").map(|()| value);
         }
+        let start = self.position;
         let Some(name) = self.accept_function() else {
             if !self.is_at_name() {
                 return Ok(self.value()?.into());
@@ -104,7 +114,7 @@ impl Parser<'_> {
                 }
                 _ => Err(needs_path(&name)),
             },
-            _ => Err(unrecognized(&name)),
+            _ => Err(self.unrecognized(start, &name)),
         }
     }
 }

@@ -6,6 +6,7 @@ mod expressions;
 mod faults;
 mod indexed_writes;
 mod indexes;
+mod local_reads;
 mod partiql;
 mod policies;
 mod policy_tags;

@@ -93,7 +93,7 @@ fn a_parameter_is_a_value_whatever_it_contains() {
     assert_eq!(found.sent().payload[..], expected.sent().payload[..]);
     execute("SELECT ? FROM ?", &parameters).assert_invalid("Expected a name, found ?");
     execute("SELECT * FROM things WHERE a = ? AND b = '?'", &parameters)
-        .assert_invalid("one value for each ?");
+        .assert_invalid("Number of parameters");
 }
 
 #[test]
@@ -111,6 +111,11 @@ fn a_select_reads_only_the_keys_that_its_condition_allows() {
             "pk = 'a' AND (sk < -1 OR sk IN (10, 2)) ORDER BY sk DESC",
             vec![a(Some(Equal(number(10)))), a(Some(Equal(number(2)))), a(Some(Less(number(-1))))],
         ),
+        (
+            "pk = 'a' AND (sk > 2 OR sk = 2 OR sk < 2)",
+            vec![a(Some(Less(number(2)))), a(Some(Equal(number(2)))), a(Some(Greater(number(2))))],
+        ),
+        ("pk = 'a' AND (sk <= 2 OR sk >= 2)", vec![a(None)]),
         // Overlapping ranges would return an item twice.
         ("pk = 'a' AND (sk < 5 OR sk = 2)", vec![a(None)]),
         ("pk = 'a' OR pk = 'a' AND sk = 2", vec![a(None)]),
@@ -169,24 +174,37 @@ fn invalid_statements_are_rejected_with_their_causes() {
     let keys = (0..=100).map(|n| format!("pk = '{n}'")).collect::<Vec<_>>().join(" OR ");
     let hidden = derived::index_table_name("things", "by-age");
     for (statement, words) in [
-        ("SELEC 1".to_owned(), "can't be processed: Expected SELECT"),
+        ("SELEC 1".to_owned(), "can't be processed: Expected data manipulation"),
         (format!("SELECT * FROM things t {one}"), "Aliasing is not supported"),
-        (select("x = 1 y"), "Expected the end of the statement, found y"),
-        (select("x = ?"), "one value for each ?"),
+        (select("x = 1 y"), "Unexpected token after expression"),
+        (select("x = ?"), "Number of parameters"),
         (format!("SELECT * FROM \"{hidden}\""), "not name an internal table"),
-        ("SELECT a.b, b FROM things".to_owned(), "have the name b"),
+        ("SELECT a.b, b FROM things".to_owned(), "Duplicate identifiers in select clause: b"),
         ("SELECT * FROM things ORDER BY sk".to_owned(), "needs a WHERE clause"),
         (select("x = 1 LIMIT 1"), "the clause LIMIT"),
-        (select("x = 'open"), "Unterminated quote"),
+        (select("x = 'open"), "wasn't well formed"),
+        (select("x = 1e3000000000"), "wasn't well formed"),
+        (select(""), "Unexpected term"),
+        (select("x = 1 OR"), "Missing right-hand side"),
+        (select("x = IN"), "Unexpected operator"),
+        (select("x = -0.0"), "Negative zero"),
+        (select("x = 'é' AND\n 'é' = upper(x)"), "Unrecognized function: upper at 2:8:5"),
+        (select("x = {'m': [1, y]}"), "Unsupported data type: Id under key root.m[1] at 1:42:1"),
+        (select("x = {1: 2}"), "must be of type String. Actual type: INT under root at 1:33:1"),
+        (select("x = <<1, 1.0>>"), "Input collection [1, 1] contains duplicates"),
+        ("SELECT a.b, c, a FROM things".to_owned(), "path one: [a], path two: [a, b]"),
+        (format!("SELECT * FROM \"{}\"", policies::THINGS), "Table name should be"),
+        (update("REMOVE a, b"), "Unexpected token after expression"),
+        ("INSERT INTO things VALUE {'m': {'n': 1e999}}".to_owned(), "supported range under root.n"),
+        ("INSERT INTO things.abc VALUE {}".to_owned(), "only contain a single table name"),
         (select("x"), "needs a condition"),
-        (select("upper(x) = 'A'"), "Unrecognized function: upper"),
         (select("x < true"), "Incorrect operand type"),
         (select("x = <<1, 'a'>>"), "must be all strings"),
         (select("x = 1e999"), "Number overflow"),
-        (select("pk = 1"), "wrong type for the key attribute pk"),
+        (select("pk = 1"), "data type in table's schema: Key pk"),
         (select("x = 1 ORDER BY sk"), "names the partition keys"),
         (select("pk = 'a' AND sk = 1 ORDER BY x"), "only key attributes, not x"),
-        (select("pk IN ['a', 'b'] ORDER BY sk"), "must include the partition key"),
+        (select("pk IN ['a', 'b'] ORDER BY sk"), "Must have hash key in ORDER BY"),
         (select(&keys), "too many partition keys"),
         (select(&"(".repeat(8000)), "levels of nesting"),
         (select(&"NOT ".repeat(2000)), "levels of nesting"),
@@ -202,7 +220,7 @@ fn invalid_statements_are_rejected_with_their_causes() {
         (update("REMOVE a[-1]"), "allowable range; index: [-1]"),
         ("DELETE FROM things WHERE pk = 'a' OR sk = 1".to_owned(), "mandatory equality"),
         ("DELETE FROM things".to_owned(), "mandatory equality"),
-        (format!("DELETE FROM things.abc {one}"), "Only a SELECT can name an index"),
+        (format!("DELETE FROM things.abc {one}"), "not supported on an index"),
         (format!("DELETE FROM things {one} RETURNING ALL NEW *"), "Only RETURNING ALL OLD *"),
         ("INSERT INTO things VALUE {'pk': 'a'}".to_owned(), "Missing the key sk"),
         ("INSERT INTO things VALUE {'a': 1, 'a': 2}".to_owned(), "repeats the name a"),
@@ -210,6 +228,63 @@ fn invalid_statements_are_rejected_with_their_causes() {
     ] {
         execute(&statement, &json!({})).assert_invalid(words);
     }
+}
+
+#[test]
+fn an_insert_ignores_spare_parameters() {
+    let parameters = json!({ "Parameters": [{ "S": "a" }, { "S": "spare" }] });
+    let insert = execute("INSERT INTO things VALUE {'pk': ?, 'sk': 1}", &parameters);
+    assert_eq!(insert.sent().kind, Kind::Put);
+}
+
+#[test]
+fn a_parameter_whose_exponent_exceeds_32_bits_is_no_number() {
+    for (number, words) in [("1e3000000000", "numeric value: 1e3000000000"), ("1e300", "overflow")]
+    {
+        let parameters = json!({ "Parameters": [{ "L": [{ "N": "1" }, { "N": number }] }] });
+        execute("SELECT * FROM things WHERE a = ?", &parameters).assert_invalid(words);
+    }
+}
+
+#[test]
+fn a_select_that_reaches_its_inclusive_bound_has_no_token() {
+    for (clauses, has_token) in [
+        ("sk <= 5", false),
+        ("sk BETWEEN 5 AND 9 ORDER BY sk DESC", false),
+        ("sk BETWEEN 5 AND 9", true),
+        ("sk <= 6", true),
+        ("(sk <= 5 OR sk = 7)", true),
+    ] {
+        let statement = format!("SELECT * FROM things WHERE pk = 'a' AND {clauses}");
+        let mut script = execute(&statement, &json!({ "Limit": 1 }));
+        let (_, body) = script.reply(0, local_reads::stopped_at(5)).response();
+        assert_eq!(body.get("NextToken").is_some(), has_token, "{clauses}");
+    }
+}
+
+#[test]
+fn a_statement_without_its_right_fails_alone_in_a_batch() {
+    let directory = policies::directory([crate::auth::Entry::Key(
+        policies::app(&["things"]),
+        Default::default(),
+    )]);
+    let select = |table| format!("SELECT * FROM {table} WHERE pk = 'a' AND sk = 1");
+    let begin = |body| policies::begin(&directory, "BatchExecuteStatement", &body, Some(table(1)));
+    let mut script = begin(batch(&[&select("others"), &select("things")]));
+    assert_eq!(script.sent().kind, Kind::Get);
+    let (_, body) = script.reply(0, reply(&GetReply { item: None })).response();
+    assert_eq!(body["Responses"][0]["Error"]["Code"], "AccessDenied");
+    assert_eq!(body["Responses"][1], json!({ "TableName": "things" }));
+    let delete = batch(&["DELETE FROM things WHERE pk = 'a' AND sk = 1"]);
+    assert!(policies::denial(&directory, "BatchExecuteStatement", &delete).is_some());
+}
+
+#[test]
+fn a_batch_names_the_table_of_an_update_that_its_leader_rejects() {
+    let body = batch(&["UPDATE things SET n = n + 1 WHERE pk = 'a' AND sk = 1"]);
+    let mut script = Script::new("BatchExecuteStatement", &body);
+    let (_, body) = script.reply(0, error(ErrorCode::InvalidExpression, "no n")).response();
+    assert_eq!(body["Responses"][0]["TableName"], "things");
 }
 
 #[test]

@@ -124,10 +124,7 @@ fn these_errors_come_before_a_missing_table() {
             "when choosing to get only the Count",
         ),
         (json!({ "Segment": 1 }), "The TotalSegments parameter is required"),
-        (
-            json!({ "Segment": 2, "TotalSegments": 2 }),
-            "Segment: 2 is not less than TotalSegments: 2",
-        ),
+        (json!({ "Segment": 2, "TotalSegments": 2 }), "must be less than parameter TotalSegments"),
     ] {
         let body = merged(json!({ "TableName": "things" }), &more).to_string();
         Script::with_tables("Scan", body.as_bytes(), [None, None]).assert_invalid(words);

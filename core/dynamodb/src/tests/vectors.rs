@@ -58,7 +58,7 @@ fn a_throttled_search_continues_at_the_leader_with_the_rank_to_beat() {
         script.reply(0, page);
     }
     let results = [1.0, 2.0].map(|score| json!({ "Item": {}, "Score": score }));
-    let consumed = json!({ "VectorSearchRequestBytes": 300.0 });
+    let consumed = json!({ "VectorSearchRequestBytes": 1024.0 });
     assert_eq!(
         script.response().1,
         json!({ "SearchResults": results, "ConsumedCapacity": consumed })

@@ -48,7 +48,7 @@ pub(crate) use holds::Hold;
 pub(crate) use log::{Blocked, Log, Mark, Term, completed};
 pub(crate) use replica::{LocalTables, ReplicaView};
 pub(crate) use sweeps::LedSweeper;
-pub(crate) use write::{ItemWrite, LOCK_RETRY_NANOS, Proposed};
+pub(crate) use write::{ItemWrite, LOCK_RETRY_NANOS, PUT_TOO_LARGE, Proposed, UPDATE_TOO_LARGE};
 
 /// A leader's in-memory copy of a partition's reserved rows: the rows that are not items, such as locks and cursors.
 /// The copy includes the effects of entries that are proposed but not applied yet.

@@ -144,6 +144,54 @@ fn a_write_records_the_old_item_in_flight_and_returns_its_cost() {
 }
 
 #[test]
+fn an_item_and_its_local_entry_share_400_kb_unless_the_old_item_was_as_large() {
+    let schema = KeySchema::partition_only("id", KeyType::S);
+    let local = |name: &str, projected| Index {
+        name: name.to_owned(),
+        schema: schema.clone().with_sort(name, KeyType::S).into(),
+        projected,
+        is_local: true,
+        declared_capacity: None,
+    };
+    let indexes = [(local("all", Projected::All), 8), (local("keys", Projected::KeysOnly), 9)];
+    let config = Config::Base(Box::new(BaseConfig {
+        revision: 1,
+        schema: schema.clone(),
+        hash_seed: [0; 16],
+        indexes: indexes.map(|(index, table)| IndexTarget { index, table, backfill: 0 }).into(),
+        ttl_attribute: None,
+        stream: None,
+        stream_table: None,
+        regions: None,
+        limits: Limits::default(),
+    }));
+    with_config(&config, |partition, _, _| {
+        let item = |(index, bytes): (&str, usize)| {
+            let padding = "x".repeat(bytes - "idk".len() - index.len() - "vpad".len());
+            Item::new()
+                .with("id", "k")
+                .with(index, "v")
+                .with("pad", padding.as_str())
+                .to_bytes()
+                .unwrap()
+        };
+        for (old, new, fits) in [
+            (None, ("all", 204_800), true),
+            (None, ("all", 204_801), false),
+            (None, ("keys", 409_592), true),
+            (None, ("keys", 409_593), false),
+            (None, ("neither", 409_600), true),
+            (Some(("all", 300_000)), ("all", 300_000), true),
+            (Some(("all", 300_000)), ("all", 300_001), false),
+            (Some(("neither", 300_000)), ("all", 300_000), false),
+        ] {
+            let checked = partition.check_local_entries(old.map(item).as_deref(), &item(new), "");
+            assert_eq!(checked.is_ok(), fits, "{old:?} {new:?}");
+        }
+    });
+}
+
+#[test]
 fn without_a_stream_of_old_images_a_change_keeps_only_the_old_index_key() {
     with_partition(StreamView::NewImage, |partition, log, disk| {
         let key = |city| Item::new().with("city", city);

@@ -1,11 +1,14 @@
 //! The path of a write through a partition: admit it, read the old value, make one record, and append that.
 
+use std::collections::BTreeSet;
+
 use forebay_core::changes::rows::Compound;
 use forebay_core::changes::{Cause, LeaderWrite, Queue, QueuePhase, Record, RecordBuffers};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
 use forebay_core::global::item_of;
-use forebay_core::item::ItemRef;
+use forebay_core::item::{ItemRef, ValueRef};
+use forebay_core::limits::ITEM_BYTES_MAX;
 use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Bug};
 use forebay_core::retry::RetryRecord;
@@ -19,6 +22,11 @@ use crate::replication::Proposal;
 /// The retry delay for a request that has found its key locked by a transaction.
 pub(crate) const LOCK_RETRY_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
+/// DynamoDB's messages for an item that is too large.
+pub(crate) const PUT_TOO_LARGE: &str = "item size has exceeded the maximum allowed size";
+pub(crate) const UPDATE_TOO_LARGE: &str =
+    "item size to update has exceeded the maximum allowed size";
+
 /// A put or a delete of one item, together with its origin, such as another region or a transaction's commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ItemWrite<'a> {
@@ -27,6 +35,8 @@ pub(crate) struct ItemWrite<'a> {
     /// Whether the client has asked for the capacity that the write consumes in each index.
     pub(crate) wants_index_units: bool,
     pub(crate) retry_record: Option<RetryRecord<'a>>,
+    /// The message for [`Partition::check_local_entries`]. None skips that check.
+    pub(crate) too_large: Option<&'static str>,
 }
 
 impl<'a> ItemWrite<'a> {
@@ -37,6 +47,7 @@ impl<'a> ItemWrite<'a> {
             cause,
             wants_index_units: false,
             retry_record: None,
+            too_large: None,
         }
     }
 
@@ -72,9 +83,12 @@ impl Partition {
         request: ItemWrite<'_>,
     ) -> Result<Proposed, Blocked> {
         self.admit(log, request)?;
-        let ItemWrite { write, cause, wants_index_units, retry_record } = request;
+        let ItemWrite { write, cause, wants_index_units, retry_record, too_large } = request;
         let mut buffers = std::mem::take(&mut log.agenda.buffers);
         let proposed = self.read_old(log, write.key, &mut buffers.old).and_then(|stored| {
+            if let Some((item, words)) = write.item.zip(too_large) {
+                self.check_local_entries(stored.and_then(item_of), item, words)?;
+            }
             let stamp = self.changes.feed.is_running().then(|| self.stamp(log, cause));
             // Normally one row stores the change both for the archive and for the change queue (which indexes, the
             // stream and other regions read). On a full disk, the archive gets a separate row. The queue's row also
@@ -158,6 +172,46 @@ impl Partition {
         indexes
             .try_for_each(|it| check_item(&it.index.name, &it.index.schema, ItemRef::trusted(item)))
             .map_err(|(_, words)| Refusal::new(ErrorCode::InvalidItem, words))
+    }
+
+    /// Rejects an item that exceeds 400 KB together with its entry in a local index, unless the item that it replaces
+    /// was as large. Restores, imports and other regions may store such items, and they must stay writable. Only the
+    /// leader checks, before it logs the write, so replicas of any release apply the same log.
+    pub(crate) fn check_local_entries(
+        &self,
+        old: Option<&[u8]>,
+        new: &[u8],
+        words: &'static str,
+    ) -> Result<(), Refusal> {
+        let Some(base) = self.changes.base() else { return Ok(()) };
+        let local = || base.indexes.iter().map(|it| &it.index).filter(|it| it.is_local);
+        let size = |item: &[u8]| {
+            let item = ItemRef::trusted(item);
+            let entries =
+                local().filter(|it| it.row_key(&base.hash_seed, &[], item).is_ok()).map(|index| {
+                    let entry = item.iter().filter(|(name, _)| index.projects(&base.schema, name));
+                    entry.map(|(name, value)| name.len() + value.size_bytes()).sum()
+                });
+            item.size_bytes() + entries.max().unwrap_or(0)
+        };
+        let may_exceed =
+            local().next().is_some() && 2 * ItemRef::trusted(new).size_bytes() > ITEM_BYTES_MAX;
+        match may_exceed && size(new) > old.map_or(0, size).max(ITEM_BYTES_MAX) {
+            true => Err(Refusal::constant(ErrorCode::InvalidItem, words)),
+            false => Ok(()),
+        }
+    }
+
+    /// The size for which a write pays. As in DynamoDB, an indexed vector counts 4 bytes for each dimension.
+    pub(crate) fn billed_bytes(&self, item: ItemRef<'_>) -> usize {
+        let indexes = self.changes.base().into_iter().flat_map(|base| &base.indexes);
+        // Several indexes can have the same vector.
+        let vectors: BTreeSet<_> =
+            indexes.filter_map(|it| it.index.schema.vector()).map(|it| it.attribute).collect();
+        vectors.into_iter().fold(item.size_bytes(), |bytes, name| match item.get(name) {
+            Some(vector @ ValueRef::L(list)) => bytes - vector.size_bytes() + 4 * list.len(),
+            _ => bytes,
+        })
     }
 
     /// Rejects a write if an index or the stream lags too far behind the change log. Also rejects the write if the

@@ -43,7 +43,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "SELECT * FROM abc WHERE begins_with(a, 'it''s') OR contains(a, b) = true OR attribute_type(a, 'SS')",
         "INSERT INTO abc VALUE {'p': 'a', 'r': -1.5e3, 'l': [true, NULL, {}], 's': <<'b', ?>>, 'n': <<.5>>}",
         "UPDATE abc SET a = ?, b = if_not_exists(b, 0) + ?, c = set_add(c, ?) SET d = list_append(d, ?) \
-         REMOVE e[1], f WHERE p = 'a' AND r = 1 AND attribute_exists(g) RETURNING MODIFIED OLD *",
+         REMOVE e[1] REMOVE f WHERE p = 'a' AND r = 1 AND attribute_exists(g) RETURNING MODIFIED OLD *",
         "FROM abc WHERE p = ? AND r = ? SET a = (a - 1)",
         "DELETE FROM abc WHERE p = 'a' AND r = 1 AND a <> b RETURNING ALL OLD *",
     ];

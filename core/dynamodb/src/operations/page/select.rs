@@ -1,14 +1,10 @@
 //! A SELECT that names no single item: a Scan, or one Query after another, which share `Limit` and 1 MB.
 
-use std::collections::BTreeSet;
-
-use forebay_core::admission::Units;
 use forebay_core::derived::index_table_name;
 use forebay_core::item::ItemRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
-use forebay_core::table::{Index, KeySchema};
 
-use super::super::capacity::Report;
+use super::super::capacity::{Consumed, Report};
 use super::super::clauses::Clauses;
 use super::super::index_read::IndexRead;
 use super::super::needs::{Asked, Asker, Need};
@@ -33,7 +29,7 @@ pub(in crate::operations) struct Select {
     position: Position,
     /// Of the ranges that are finished.
     total: Progress,
-    consumed: Units,
+    consumed: Consumed,
 }
 
 impl Select {
@@ -56,7 +52,8 @@ impl Select {
             consistent,
             report,
             columns: Columns::default(),
-            projection: None,
+            entries: None,
+            is_statement: true,
             stage: Stage::Reading,
             lookups: 0,
             is_admitted: false,
@@ -69,7 +66,7 @@ impl Select {
             ranges: None,
             position: Position::default(),
             total: Progress::default(),
-            consumed: Units::ZERO,
+            consumed: Consumed::default(),
         }
     }
 
@@ -117,7 +114,7 @@ impl Select {
         let filter = |node| partiql::compile_filter(node, &mut attributes);
         let condition = statement.condition.clone().map(filter).transpose()?;
         if let Some(it) = IndexRead::of(context).filter(|_| self.ranges.is_some()) {
-            check_projected(it.index, &context.tables[0].schema, attributes)?;
+            it.check_filter(&attributes)?;
         }
         self.page.columns = columns.clone();
         self.page.clauses = Clauses {
@@ -126,9 +123,10 @@ impl Select {
             projection_attributes: columns.attributes(),
             ..Clauses::default()
         };
-        (self.position, self.total, self.consumed) = (position, Progress::default(), Units::ZERO);
+        (self.position, self.total, self.consumed) =
+            (position, Progress::default(), Consumed::default());
         match self.range_count() {
-            0 => Ok(self.respond(context)),
+            0 => Ok(self.respond()),
             _ if self.is_finished() => Err(Position::invalid()),
             _ => self.read_range(context),
         }
@@ -144,6 +142,7 @@ impl Select {
         if !matches!(next, Next::Done(_)) {
             return Ok(next);
         }
+        let consumed = self.page.consumed(context);
         let mut read = std::mem::take(&mut self.page.progress);
         if !self.total.items.is_empty() && !read.items.is_empty() {
             self.total.items.push(b',');
@@ -151,17 +150,19 @@ impl Select {
         self.total.items.append(&mut read.items);
         self.total.scanned_count += read.scanned_count;
         self.total.item_bytes += read.item_bytes;
-        let price = if self.page.consistent { Units::strong_read } else { Units::eventual_read };
-        self.consumed += price(read.item_bytes);
         // Several items of an index can have the same key.
-        let is_one_item = self.page.index.is_none() && self.range().is_some_and(|it| it.is_one_key);
-        self.position.last_key = read.last_key.filter(|_| !is_one_item);
+        let end = self.range().filter(|_| self.page.index.is_none()).and_then(|it| it.end.as_ref());
+        self.position.last_key = read.last_key.filter(|key| Some(key) != end);
         self.position.range += u8::from(self.position.last_key.is_none());
+        // It is free to find that the last page's range had no more items, if another range follows.
+        if read.scanned_count > 0 || self.page.start_key.is_none() || self.is_finished() {
+            self.consumed.add(&consumed);
+        }
         let is_full = self.position.last_key.is_some()
             || self.total.item_bytes >= PAGE_ITEM_BYTES_MAX
             || self.limit.is_some_and(|limit| self.total.scanned_count >= limit);
         match is_full || self.is_finished() {
-            true => Ok(self.respond(context)),
+            true => Ok(self.respond()),
             false => self.read_range(context),
         }
     }
@@ -192,7 +193,7 @@ impl Select {
         self.page.start(context)
     }
 
-    fn respond(&self, context: &Context) -> Next {
+    fn respond(&self) -> Next {
         let mut body = ObjectWriter::new();
         body.list("Items", [&self.total.items], |items, out| out.extend_from_slice(items));
         if !self.is_finished() {
@@ -202,24 +203,7 @@ impl Select {
             }
         }
         let Page { table_name: [name], report, .. } = &self.page;
-        match IndexRead::of(context) {
-            Some(it) => report.write_for_index(&mut body, name, it.index, self.consumed),
-            None => report.write(&mut body, name, self.consumed),
-        }
+        report.write(&mut body, name, self.consumed.clone());
         Next::Done(body.finish())
-    }
-}
-
-/// DynamoDB checks this for the Queries of a SELECT, but not for its Scan.
-fn check_projected(index: &Index, table: &KeySchema, filtered: Vec<String>) -> Result<()> {
-    let missing: BTreeSet<_> =
-        filtered.into_iter().filter(|it| !index.projects(table, it)).collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(Error::invalid_parameter(format_args!(
-            "Secondary index {} does not project one or more filter attributes: [{}]",
-            index.name,
-            Vec::from_iter(missing).join(", ")
-        ))),
     }
 }

@@ -65,6 +65,7 @@ struct Progress {
     ranges: Vec<Range>,
     nearest: Nearest,
     read_bytes: u64,
+    read_rows: u64,
     outstanding: usize,
     /// Of this round.
     error: Option<Error>,
@@ -194,6 +195,7 @@ impl SearchVectors {
             bound,
             ranges: Vec::new(),
             read_bytes: 0,
+            read_rows: 0,
             outstanding: 0,
             error: None,
             waited_millis: 0,
@@ -273,9 +275,13 @@ impl SearchVectors {
                 let mut body = ObjectWriter::new();
                 self.request.write(&progress.bound.probe, &progress.nearest, &mut body)?;
                 if self.report.is_wanted() {
+                    let Progress { bound, nearest, read_bytes, read_rows, .. } = progress;
+                    let row_bytes = *read_bytes / (*read_rows).max(1);
+                    let bytes =
+                        self.request.reported_bytes(&bound.probe, nearest.items().len(), row_bytes);
                     body.literal(
                         "ConsumedCapacity",
-                        json!({ "VectorSearchRequestBytes": progress.read_bytes as f64 }),
+                        json!({ "VectorSearchRequestBytes": bytes as f64 }),
                     );
                 }
                 Ok(Next::Done(body.finish()))
@@ -316,6 +322,7 @@ impl Progress {
             reply.read_page(arn).inspect_err(|error| range.asks_leader ^= is_throttle(error))?;
         self.nearest.merge(&page.items).ok_or_else(unreadable)?;
         self.read_bytes = self.read_bytes.saturating_add(read_bytes);
+        self.read_rows += u64::from(page.scanned_count.to_native());
         self.waited_millis = 0;
         range.resume = page.resume.as_ref().map(|key| key.to_vec());
         match page.next_hash.as_ref().filter(|_| self.bound.partition_key.is_none()) {

@@ -16,10 +16,15 @@ use crate::expression::{
 };
 use crate::json::{ObjectWriter, Params, decode_value};
 use crate::native::{self, unreadable};
+use crate::operations::capacity::VECTOR_BYTES_MIN;
 use crate::operations::needs::{Asked, Asker, Keys, Need, key_text};
 
 const CONDITION: &str = "SearchConditionExpression";
+const CONDITIONS_MAX: usize = 50;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// What a search reports for each dimension, and for each result besides its row.
+const DIMENSION_BYTES: u64 = 24;
+const RESULT_BYTES: u64 = 66;
 
 #[derive(Debug)]
 pub(super) struct Request {
@@ -61,8 +66,11 @@ impl Request {
         }
         let elements: Vec<_> =
             elements.into_iter().flatten().map(decode_value).collect::<Result<_>>()?;
-        let vector = vector::pack(elements.iter().map(|it| ValueRef::trusted(it))).map_err(|(at, _)| {
-            Error::validation(format!("Search vector contains invalid values. Element {at} is not a 32-bit floating-point number"))
+        let vector = vector::pack(elements.iter().map(|it| ValueRef::trusted(it))).map_err(|_| {
+            Error::validation(
+                "Search vector contains invalid values. All values in the search vector must be a 32-bit floating-point \
+                 number attribute",
+            )
         })?;
         let mut placeholders =
             Placeholders::new(names, values, condition.is_some() || projection.is_some())?;
@@ -71,6 +79,14 @@ impl Request {
         if let Some(name) = placeholders.containers.first() {
             return Err(Error::validation(format!(
                 "Invalid {CONDITION}: Only top-level attributes are allowed; attribute: {name}"
+            )));
+        }
+        if let Some(count) =
+            condition.as_ref().map(count_conditions).filter(|it| *it > CONDITIONS_MAX)
+        {
+            return Err(Error::validation(format!(
+                "Invalid {CONDITION}: The expression contains too many conditions; number of conditions: {count}, \
+                 maximum: {CONDITIONS_MAX}"
             )));
         }
         let (mut pending, mut terms, mut projected) =
@@ -112,21 +128,25 @@ impl Request {
         }
         let (mut terms, mut partition_key, mut tested) = (self.terms.clone(), None, Vec::new());
         if let Some(hash) = schema.hash {
-            let found = self
-                .terms
-                .iter()
-                .enumerate()
-                .find_map(|(at, it)| Some((at, equated(it, &hash.name)?)));
-            let (at, value) = found.ok_or_else(|| {
-                Error::validation(format!(
-                    "{CONDITION} must be provided when SearchSchema has a HASH key, and must compare {} with =",
+            let (of_hash, others): (Vec<_>, _) =
+                terms.into_iter().partition(|it| it.attributes().contains(&hash.name));
+            let value = match &of_hash[..] {
+                [term] if let Some(value) = equated(term, &hash.name) => Ok(value),
+                [] if self.terms.is_empty() => {
+                    Err("must be provided when SearchSchema has a HASH key".into())
+                }
+                [] => Err("must have all HASH attributes in configured SearchSchema".into()),
+                _ => Err(format!(
+                    "must use = on the HASH attribute, not inside OR or NOT; HASH attribute: {}",
                     hash.name
-                ))
-            })?;
+                )),
+            };
+            let value =
+                value.map_err(|problem| Error::validation(format!("{CONDITION} {problem}")))?;
             let value = key_bytes(hash, KeyPart::Partition, value)?;
             partition_key =
                 Some(derived::index::partition_key(&table.hash_seed, &value).into_owned());
-            terms.remove(at);
+            terms = others;
         }
         let filter = terms
             .into_iter()
@@ -137,13 +157,7 @@ impl Request {
             tested.iter().find(|name| index.schema.keys().all(|it| it.name != **name))
         {
             return Err(Error::validation(format!(
-                "{CONDITION} must not contain any attribute that is not in SearchSchema. Invalid attribute: {name}"
-            )));
-        }
-        if let Some(name) = self.projected.iter().find(|it| !index.projects(&table.schema, it)) {
-            return Err(Error::invalid_parameter(format_args!(
-                "Vector index {} does not project [{name}]",
-                index.name
+                "{CONDITION} must not contain any attributes that is not in SearchSchema. Invalid attribute: {name}"
             )));
         }
         let whole =
@@ -158,6 +172,15 @@ impl Request {
             rank_bound: f64::INFINITY,
         };
         Ok(Bound { probe, partition_key, filter, projection })
+    }
+
+    /// What DynamoDB reports for a search whose results have rows of this mean size. Its own number varies, so the
+    /// part for the dimensions is typical rather than exact.
+    pub(super) fn reported_bytes(&self, probe: &Probe, results: usize, row_bytes: u64) -> u64 {
+        let vector_bytes = probe.vector.len() as u64;
+        let omitted = if self.projected.contains(&probe.attribute) { 0 } else { vector_bytes };
+        let result_bytes = RESULT_BYTES + row_bytes.saturating_sub(omitted);
+        (DIMENSION_BYTES * vector_bytes / 4 + results as u64 * result_bytes).max(VECTOR_BYTES_MIN)
     }
 
     /// Writes `SearchResults`.
@@ -188,6 +211,14 @@ impl Request {
         }
         body.list("SearchResults", results, |mut result, out| out.append(&mut result));
         Ok(())
+    }
+}
+
+fn count_conditions(node: &Node) -> usize {
+    match node {
+        Node::And(both) | Node::Or(both) => both.iter().map(count_conditions).sum(),
+        Node::Not(node) => count_conditions(node),
+        _ => 1,
     }
 }
 

@@ -142,7 +142,11 @@ pub(in crate::operations) fn execute(params: &mut Params<'_>) -> Parsed {
     let report = Report::read(params)?;
     params.finish()?;
     let parse = |(position, source): (usize, statement::Source<'_>)| {
-        source.parse().and_then(check_statement).map_err(|error| in_statement(position, &error))
+        let parameters = source.encoded_parameters()?;
+        source
+            .parse_with(&parameters)
+            .and_then(check_statement)
+            .map_err(|error| in_statement(position, &error))
     };
     let statements = sources.into_iter().flatten().enumerate().map(parse);
     let statements = statements.collect::<Result<Vec<_>>>()?;

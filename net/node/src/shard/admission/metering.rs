@@ -18,7 +18,6 @@ use forebay_core::admission::{
 };
 use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
-use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ArchivedGrantsRequest, ErrorCode, GrantsReply, ReportEntry};
 use forebay_core::time::Nanos;
@@ -313,12 +312,12 @@ impl Items {
         }
         // An old item in the B-tree is counted later, by the merge.
         let unmerged = groups.store.get_unmerged(group, self.key.as_bytes());
-        unmerged.and_then(item_of).map_or(0, |item| ItemRef::trusted(item).size_bytes())
+        unmerged.and_then(item_of).map_or(0, |item| groups.billed_bytes(group, item))
     }
 
     pub(super) fn cached_bytes(&self, groups: &Groups, group: GroupOrdinal) -> usize {
         match groups.store.get(group, self.key.as_bytes()).visible() {
-            Read::Item(item) => ItemRef::trusted(item).size_bytes(),
+            Read::Item(item) => groups.billed_bytes(group, item),
             Read::Absent | Read::Wait(_) | Read::Damaged => 0,
         }
     }

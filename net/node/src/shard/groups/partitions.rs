@@ -6,6 +6,7 @@ use forebay_core::changes::rows::{self, TransactionRow};
 use forebay_core::changes::{Cause, Queue, QueuePhase};
 use forebay_core::entry::Write;
 use forebay_core::ids::IdMap;
+use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
 use forebay_core::overload::Bottleneck;
 use forebay_core::space::Claim;
@@ -178,6 +179,13 @@ impl Groups {
     #[inline]
     pub(in crate::shard) fn partition(&self, group: GroupOrdinal) -> Option<&Partition> {
         self.partitions.get(&self.store, group)
+    }
+
+    /// See [`Partition::billed_bytes`].
+    #[inline]
+    pub(in crate::shard) fn billed_bytes(&self, group: GroupOrdinal, item: &[u8]) -> usize {
+        let item = ItemRef::trusted(item);
+        self.partition(group).map_or_else(|| item.size_bytes(), |it| it.billed_bytes(item))
     }
 
     /// The group's change queue, which is the part of its change log that indexes, the stream and other regions read.

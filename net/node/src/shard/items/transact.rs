@@ -23,7 +23,7 @@ use forebay_storage::tree::PageRef;
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, check_certificate};
-use crate::partition::{Blocked, ItemWrite, Mark, Partition, completed};
+use crate::partition::{Blocked, ItemWrite, Mark, PUT_TOO_LARGE, Partition, completed};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
@@ -424,7 +424,9 @@ impl Leader for Leading<'_> {
             let words = "the old and the new item together are too large for this node's log";
             return Err(Failure::new(ErrorCode::ItemTooLarge, words));
         }
-        Ok(new.map_or(Ok(()), |item| self.led().check_index_keys(item))?)
+        let Some(new) = new else { return Ok(()) };
+        self.led().check_index_keys(new)?;
+        Ok(self.led().check_local_entries(old, new, PUT_TOO_LARGE)?)
     }
 
     fn note_write(&mut self, position: u8, old: Option<&[u8]>, new: Option<&[u8]>) {

@@ -24,7 +24,7 @@ use rkyv::option::ArchivedOption;
 
 use super::retry::all_attributes;
 use super::{Items, slices};
-use crate::partition::{Blocked, ItemWrite, Mark, Proposed};
+use crate::partition::{Blocked, ItemWrite, Mark, PUT_TOO_LARGE, Proposed, UPDATE_TOO_LARGE};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
@@ -663,6 +663,14 @@ impl Items {
                 let then = with_index_units(then, &index_units, consumed);
                 Ok(Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then }))
             }
+            // Whether the item is valid can depend on the one that it replaces, which may still be in flight.
+            Err(Blocked::Refused(refusal)) if refusal.code == ErrorCode::InvalidItem => {
+                groups.readable_key(group, self.key.as_bytes())?;
+                match groups.is_ahead(groups.last_mark(group)) {
+                    true => Ok(self.answer_derived_later(groups, caller, group, Some(refusal))),
+                    false => Err(refusal),
+                }
+            }
             Err(blocked) => Outcome::after(blocked, None),
         }
     }
@@ -683,8 +691,14 @@ impl Items {
         }
         let old_bytes = self.old_bytes(groups, caller, group);
         let mut write = ItemWrite::new(self.key.as_bytes(), item, Cause::Client);
+        // Imports and restores write batches. A router sends each write of a BatchWriteItem by itself.
+        write.too_large = match caller.kind {
+            Kind::Put => Some(PUT_TOO_LARGE),
+            Kind::Update => Some(UPDATE_TOO_LARGE),
+            _ => None,
+        };
         write.wants_index_units = caller.report == Report::Indexes;
-        let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
+        let new_bytes = item.map_or(0, |item| groups.billed_bytes(group, item));
         if caller.is_stamped() {
             let consumed = Units::write(old_bytes, new_bytes);
             write.retry_record = Some(RetryRecord::new(
