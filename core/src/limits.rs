@@ -16,6 +16,8 @@ pub const KEY_ATTRIBUTE_NAME_BYTES_MAX: usize = 255;
 pub const NESTING_DEPTH_MAX: usize = 31;
 /// The same in what is stored: earlier programs took one more.
 pub const STORED_NESTING_DEPTH_MAX: usize = 32;
+/// The same in a value of an expression. As in DynamoDB, it may be one level too deep to be written.
+pub const OPERAND_NESTING_DEPTH_MAX: usize = STORED_NESTING_DEPTH_MAX;
 /// Significant decimal digits of a number.
 pub const NUMBER_DIGITS_MAX: usize = 38;
 /// Bytes of items that one Query or Scan reads before it returns a resume key.

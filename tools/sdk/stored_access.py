@@ -15,7 +15,7 @@ from test_policies import DENIED, ISSUER, IssuerKey, in_manual, table_policy
 from test_production import error_of
 
 SETTINGS = ARCHIVE + '[encryption]\nkey_file = "cluster-key"\n'
-ARN = "arn:aws:dynamodb:us-east-1:000000000000:table/orders"
+ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/orders"
 LISTS = ["keys", "policies", "roles", "issuers"]
 
 

@@ -352,7 +352,7 @@ fn a_restore_of_everything_neither_loses_a_deleted_tables_policy_nor_renames_a_k
     fs::write(&by_name, json!({ "Version": "2012-10-17", "Statement": own }).to_string()).unwrap();
     well(run(&node, &format!("admin policies put own {}", text(&by_name))));
     let put = json!({
-        "ResourceArn": "arn:aws:dynamodb:r:1:table/guarded", "Policy": json!({ "Statement": statement }).to_string(),
+        "ResourceArn": "arn:aws:dynamodb:us-east-1:000000000000:table/guarded", "Policy": json!({ "Statement": statement }).to_string(),
     });
     wait_for("a valid key", || is_accepted(&node, &owner, "PutResourcePolicy", &put));
     let is_archived = |time: &str| {

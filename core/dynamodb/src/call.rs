@@ -34,7 +34,7 @@ use crate::faults::{Injection, Subject};
 use crate::http::{Request, Response};
 use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
-use crate::operations::{self, Asker, Context, IndexTable, Next, Objection, Operation};
+use crate::operations::{self, Asker, Context, IndexTable, Next, Objection, Operation, Valid};
 use crate::sts;
 
 /// The options that control how a router serves the DynamoDB API.
@@ -57,6 +57,10 @@ pub struct Options {
     pub enforce_capacity: bool,
     /// Whether every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
     pub consistent_indexes: bool,
+    /// Whether a transaction that repeats a token must ask for the same reports of capacity and item collections, as in
+    /// DynamoDB. Only `forebay dev` sets this option. In a cluster, routers would disagree during an upgrade on whether
+    /// a retry equals its first attempt.
+    pub compares_reports: bool,
     /// The policy against which unsigned requests are authorized. Only `forebay dev --policy` sets this option.
     pub policy: Option<&'static Arc<Policy>>,
 }
@@ -204,10 +208,8 @@ impl Call {
         namespace: Namespace,
         mut caller: Option<(Caller<'_>, Origin)>,
     ) -> std::result::Result<Call, Response> {
-        let mut ignored = Vec::new();
-        let (operation, right) =
-            operations::parse(&request.target, &request.body, options, namespace, &mut ignored)
-                .map_err(|error| error.response())?;
+        let Valid { operation, right, arns, ignored } =
+            operations::parse(&request, options, namespace).map_err(|error| error.response())?;
         if let Some(((caller, _), (table, stream))) = caller.as_mut().zip(operation.stream()) {
             caller.read_stream(table, stream);
         }
@@ -225,6 +227,7 @@ impl Call {
             options,
             namespace,
             region: request.region,
+            arns,
             host: request.host,
             principal: None,
             now_micros: request.unix_seconds * 1_000_000,
@@ -328,6 +331,9 @@ impl Call {
             Some(Injection { before: Some(error), .. }) => return self.respond(error.response()),
             _ => {}
         }
+        if let Some(arn) = self.context.arns.iter().find(|it| it.refusal.is_some()) {
+            return self.step(Ok(operations::describe_request(&arn.table)), false);
+        }
         let resolve = |name: &String| Task::Resolve { name: name.clone(), is_fresh: self.is_fresh };
         let names = self.operation.table_names().iter().chain(self.operation.index_table_name());
         let tasks: Vec<Task> = names.map(resolve).collect();
@@ -395,6 +401,15 @@ impl Call {
             Completion::Partition(first) => {
                 let next = self.operation.partition_found(&self.context, first);
                 return self.step(Ok(next), false);
+            }
+            Completion::Reply(reply)
+                if let Some(arn) = self.context.arns.iter_mut().find(|it| it.refusal.is_some()) =>
+            {
+                let refusal = arn.refusal.take().expect("the ARN was found by it");
+                return match operations::check_foreign_arn(arn, refusal, &reply) {
+                    Ok(()) => self.begin(),
+                    Err(error) => self.respond(error.response()),
+                };
             }
             Completion::Reply(reply) if self.describing.is_some() => return self.described(&reply),
             Completion::Reply(reply) if self.resolving.is_empty() => {

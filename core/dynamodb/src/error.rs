@@ -126,6 +126,10 @@ impl Error {
         Error::validation(format!("Forebay does not support {what}"))
     }
 
+    pub(crate) fn update_too_large() -> Error {
+        Error::validation("Item size to update has exceeded the maximum allowed size")
+    }
+
     pub(crate) fn not_found() -> Error {
         Error::new(Exception::ResourceNotFound, "Requested resource not found")
     }

@@ -4,6 +4,7 @@
 //! Each is read in two steps, so that violated constraints are reported before invalid values.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use forebay_core::expression::{
     Comparison, IN_CHOICES_MAX, Operand, Path, Projection, SetValue, UpdateExpression,
@@ -13,7 +14,7 @@ use forebay_core::item::{Value, ValueRef};
 use forebay_core::limits::{EXPRESSION_NODES_MAX, EXPRESSION_VALUE_BYTES_MAX};
 
 use crate::error::{Error, Result};
-use crate::expression::{CompiledUpdate, Node, check_bounds, compile_error};
+use crate::expression::{CompiledUpdate, Given, Node, check_bounds, compile_error};
 use crate::json::{Params, Raw, decode_value, parse};
 
 const OPERATORS: [&str; 13] = [
@@ -47,7 +48,7 @@ fn by_attribute<'a, T>(
     }
     check_names(entries.iter().map(|(name, _)| name.len()))?;
     let entry = |(name, raw): (Cow<'a, str>, Raw<'a>)| {
-        if raw.get() == "null" {
+        if raw.is_null() {
             return Err(Error::invalid_parameter(format_args!(
                 "{parameter} is null for Attribute: {name}"
             )));
@@ -241,14 +242,31 @@ fn comparison(path: Path, operator: &str, mut operands: Vec<Value>) -> Result<No
         // Unlike `NOT contains(…)`, it is false for a missing attribute.
         "NOT_CONTAINS" => Node::Exists(path).and(Node::Contains(attribute, next()).negated()),
         "BETWEEN" => Node::Between(attribute, Box::new([next(), next()])),
-        // Only the IN of an expression is limited to 100 values.
-        _ => {
-            let choices = |part: &[Value]| part.iter().cloned().map(Operand::Value).collect();
-            let parts =
-                operands.chunks(IN_CHOICES_MAX).map(|it| Node::In(attribute.clone(), choices(it)));
-            parts.reduce(Node::or).expect("the count was checked")
+        _ if operands.len() <= IN_CHOICES_MAX => {
+            Node::In(attribute, operands.into_iter().map(Operand::Value).collect())
         }
+        // Only the IN of an expression is limited to 100 values. A set holds any number as one operand.
+        _ => Node::Contains(Operand::Value(set_of(operands)), attribute),
     })
+}
+
+/// The set of these strings, numbers or binaries, which have one type.
+fn set_of(members: Vec<Value>) -> Value {
+    let (mut strings, mut numbers, mut binaries) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for member in members {
+        match member {
+            Value::S(it) => strings.insert(it),
+            Value::N(it) => numbers.insert(it),
+            Value::B(it) => binaries.insert(it),
+            _ => unreachable!("the types were checked"),
+        };
+    }
+    match (strings.is_empty(), numbers.is_empty()) {
+        (false, _) => Value::Ss(strings),
+        (_, false) => Value::Ns(numbers),
+        _ => Value::Bs(binaries),
+    }
 }
 
 /// One entry of `AttributeUpdates`.
@@ -269,11 +287,20 @@ pub(crate) fn read_actions<'a>(params: &mut Params<'a>) -> Result<Option<Vec<Act
 pub(crate) fn update(actions: Vec<Action<'_>>) -> Result<CompiledUpdate> {
     let (mut update, mut targets, mut values) =
         (UpdateExpression::new(), Vec::new(), Values::default());
+    let mut given = Given::default();
     for Action { attribute, verb, value } in actions {
         let path = Path::attribute(&*attribute);
         targets.push(attribute.into_owned());
-        update = match (verb, value.map(|raw| values.decode(raw)).transpose()?) {
-            ("PUT", Some(value)) => update.set(path, value),
+        let value = value.map(|raw| values.decode(raw)).transpose()?;
+        if let ("ADD", Some(value)) = (verb, &value) {
+            given.add(&path, value);
+        }
+        update = match (verb, value) {
+            ("PUT", Some(value)) => {
+                let value = value.into();
+                given.set(&path, &value);
+                update.set(path, value)
+            }
             ("DELETE", None) => update.remove(path),
             ("DELETE", Some(set @ (Value::Ss(_) | Value::Ns(_) | Value::Bs(_)))) => {
                 update.delete(path, set)
@@ -300,7 +327,7 @@ pub(crate) fn update(actions: Vec<Action<'_>>) -> Result<CompiledUpdate> {
         };
     }
     let update = update.compile().map_err(|error| compile_error("AttributeUpdates", &error))?;
-    Ok(CompiledUpdate { update, targets, operands: Vec::new() })
+    Ok(CompiledUpdate { update, targets, operands: Vec::new(), given })
 }
 
 /// Compiles `AttributesToGet`.

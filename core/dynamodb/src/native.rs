@@ -212,8 +212,10 @@ pub(crate) fn exception(
     let exception = match code {
         ErrorCode::UnknownTable => return Error::not_found(),
         ErrorCode::ConditionFailed => return condition_failed(item),
-        ErrorCode::ItemTooLarge => {
-            return Error::validation("Item size to update has exceeded the maximum allowed size");
+        ErrorCode::ItemTooLarge => return Error::update_too_large(),
+        // No code or cause tells this fault of an update from others.
+        _ if message.ends_with(&forebay_core::item::ItemError::TooDeep.to_string()) => {
+            return Error::validation("Nesting Levels have exceeded supported limits");
         }
         ErrorCode::Overloaded if cause == ErrorCause::Conflict => return conflict(),
         ErrorCode::Overloaded if let Some(limit) = failure.detail.limit => {

@@ -24,7 +24,7 @@ impl Values {
     pub(super) fn push(&mut self, value: &Value) -> Result<u16, ExpressionError> {
         let index = self.ends.len();
         check_count(index + 1)?;
-        let encoded = value.to_bytes();
+        let encoded = value.to_bytes_within(limits::OPERAND_NESTING_DEPTH_MAX);
         self.bytes.extend(encoded.map_err(|reason| ExpressionError::BadValue { index, reason })?);
         check_bytes(self.bytes.len())?;
         self.ends.push(self.bytes.len() as u32);
@@ -42,7 +42,7 @@ impl ArchivedValues {
             let end = end.to_native() as usize;
             let range = self.bytes.get(start..end);
             let bytes = range.ok_or(ExpressionError::BadValueRange { index })?;
-            ValueRef::validate_new(bytes)
+            ValueRef::validate(bytes)
                 .map_err(|reason| ExpressionError::BadValue { index, reason })?;
             start = end;
         }

@@ -1,4 +1,4 @@
-//! Encodes a map, list or set in place, while a parser supplies its parts in any order.
+//! Encodes a map, list or set in place, while a parser supplies its parts.
 
 use core::ops::Range;
 
@@ -32,7 +32,7 @@ pub enum Container {
 /// use forebay_core::item::{Container, ContainerWriter, ValueRef};
 /// let mut out = Vec::new();
 /// let mut map = ContainerWriter::begin(Container::Map, &mut out);
-/// for name in ["b", "a"] {
+/// for name in ["a", "b"] {
 ///     map.push_name(name, &mut out).unwrap();
 ///     ValueRef::Null.encode(&mut out);
 /// }
@@ -43,69 +43,67 @@ pub enum Container {
 pub struct ContainerWriter {
     container: Container,
     start: usize,
-    /// For each map entry or set member: the bytes that it sorts by, and where it begins.
-    parts: Vec<(Range<usize>, usize)>,
+    /// Where a map's latest name lies.
+    name: Range<usize>,
+    /// Where a set's members lie, each with its length.
+    members: Vec<Range<usize>>,
 }
 
 impl ContainerWriter {
     /// Begins a container. The elements of a list are simply appended to `out`.
+    #[inline]
     #[must_use]
     pub fn begin(container: Container, out: &mut Vec<u8>) -> ContainerWriter {
         let start = out.len();
         push_head(out, container as u8, 0);
-        let parts = Vec::with_capacity(if container == Container::List { 0 } else { 16 });
-        ContainerWriter { container, start, parts }
+        ContainerWriter { container, start, name: 0..0, members: Vec::new() }
     }
 
-    /// Begins a map entry; the caller appends its value.
+    /// Begins a map entry; the caller appends its value. Names must come in ascending order.
+    #[inline]
     pub fn push_name(&mut self, name: &str, out: &mut Vec<u8>) -> Result<(), ItemError> {
         let length = match u16::try_from(name.len()) {
             Ok(0) => return Err(ItemError::EmptyName),
             Ok(length) => length,
             Err(_) => return Err(ItemError::NameTooLong { bytes: name.len() }),
         };
-        let start = out.len();
+        if name.as_bytes() <= &out[self.name.clone()] {
+            return Err(ItemError::NameOrder { offset: out.len() });
+        }
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(name.as_bytes());
-        self.parts.push((out.len() - name.len()..out.len(), start));
+        self.name = out.len() - name.len()..out.len();
         Ok(())
     }
 
-    /// Appends a set member: UTF-8, the bytes of a [`Number`](super::Number), or binary data.
+    /// Appends a set member, in any order: UTF-8, the bytes of a [`Number`](super::Number), or binary data.
     pub fn push_member(&mut self, member: &[u8], out: &mut Vec<u8>) -> Result<(), ItemError> {
         check_length(out.len() - self.start + member.len())?;
         let start = out.len();
         push_u24(out, member.len());
         out.extend_from_slice(member);
-        self.parts.push((start + MEMBER_LENGTH_BYTES..out.len(), start));
+        self.members.push(start..out.len());
         Ok(())
     }
 
-    /// Sorts the parts into canonical order and completes the head. Duplicates are errors.
-    pub fn finish(self, out: &mut [u8]) -> Result<(), ItemError> {
+    /// Sorts a set into canonical order and completes the head. Duplicates are errors.
+    pub fn finish(mut self, out: &mut [u8]) -> Result<(), ItemError> {
         let payload = self.start + HEAD_BYTES;
         check_length(out.len() - payload)?;
         write_u24(out, self.start + 1, out.len() - payload);
-        if self.parts.is_empty() && !matches!(self.container, Container::Map | Container::List) {
-            return Err(ItemError::EmptySet);
-        }
-        if self.parts.is_sorted_by(|a, b| out[a.0.clone()] < out[b.0.clone()]) {
+        if matches!(self.container, Container::Map | Container::List) {
             return Ok(());
         }
-        let ends = self.parts.iter().skip(1).map(|(_, start)| *start).chain([out.len()]);
-        let part = |((key, start), end): (&(Range<usize>, usize), usize)| {
-            (&out[key.clone()], &out[*start..end])
-        };
-        let mut parts: Vec<(&[u8], &[u8])> = self.parts.iter().zip(ends).map(part).collect();
-        parts.sort_unstable_by_key(|(key, _)| *key);
-        if parts.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-            return Err(match self.container {
-                Container::Map => ItemError::NameOrder { offset: self.start },
-                _ => ItemError::MemberOrder { offset: self.start },
-            });
+        if self.members.is_empty() {
+            return Err(ItemError::EmptySet);
+        }
+        let member = |it: &Range<usize>| &out[it.start + MEMBER_LENGTH_BYTES..it.end];
+        self.members.sort_unstable_by_key(member);
+        if self.members.windows(2).any(|pair| member(&pair[0]) == member(&pair[1])) {
+            return Err(ItemError::MemberOrder { offset: self.start });
         }
         let mut sorted = Vec::with_capacity(out.len() - payload);
-        parts.iter().for_each(|(_, bytes)| sorted.extend_from_slice(bytes));
+        self.members.into_iter().for_each(|it| sorted.extend_from_slice(&out[it]));
         out[payload..].copy_from_slice(&sorted);
         Ok(())
     }

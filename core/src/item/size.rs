@@ -16,7 +16,7 @@
 //! of [`Number::as_bytes`](super::Number::as_bytes), so the size needs no decoding.
 
 use super::value::{Map, Value};
-use super::view::ValueRef;
+use super::view::{ValueRef, split_entry};
 
 /// Overhead of a map or list.
 pub(crate) const CONTAINER_BYTES: usize = 3;
@@ -60,10 +60,13 @@ impl ValueRef<'_> {
             ValueRef::B(bytes) => bytes.len(),
             ValueRef::Bool(_) | ValueRef::Null => SCALAR_BYTES,
             ValueRef::M(map) => {
-                let entry = |(name, value): (&str, ValueRef<'_>)| {
-                    ELEMENT_BYTES + name.len() + value.size_bytes()
-                };
-                CONTAINER_BYTES + map.iter().map(entry).sum::<usize>()
+                let (mut size, mut entries) = (CONTAINER_BYTES, map.entries);
+                while !entries.is_empty() {
+                    let (name, value, rest) = split_entry(entries);
+                    size += ELEMENT_BYTES + name.len() + size_of_encoded(value);
+                    entries = rest;
+                }
+                size
             }
             ValueRef::L(list) => {
                 let element = |value: ValueRef<'_>| ELEMENT_BYTES + value.size_bytes();
@@ -74,4 +77,10 @@ impl ValueRef<'_> {
             }
         }
     }
+}
+
+/// A value's size by DynamoDB's rule, without another check of a text's UTF-8.
+#[inline(always)]
+pub(super) fn size_of_encoded(value: &[u8]) -> usize {
+    ValueRef::text_bytes(value).map_or_else(|| ValueRef::trusted(value).size_bytes(), <[u8]>::len)
 }

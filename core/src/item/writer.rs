@@ -2,6 +2,7 @@
 
 use super::error::ItemError;
 use super::format::{HEADER_BYTES, SIZE_AT, TOTAL_AT, VERSION, write_u24};
+use super::size::size_of_encoded;
 use super::view::{MapRef, ValueRef, split_entry};
 use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, ITEM_BYTES_MAX};
 
@@ -101,10 +102,4 @@ impl MapRef<'_> {
         writer.finish()?;
         Ok(item)
     }
-}
-
-/// A value's size by DynamoDB's rule, without another check of a text's UTF-8.
-#[inline(always)]
-fn size_of_encoded(value: &[u8]) -> usize {
-    ValueRef::text_bytes(value).map_or_else(|| ValueRef::trusted(value).size_bytes(), <[u8]>::len)
 }

@@ -135,10 +135,12 @@ impl Coordinator {
         request: Request<'_>,
         first_table: &str,
     ) -> Result<(Coordinator, Next<Outcome>), Failure> {
-        Coordinator::claiming_as(None, request, first_table)
+        Coordinator::claiming_as(None, request, first_table, 0)
     }
 
     /// The same, with a claim that binds only this principal (**Rule (tokens)**).
+    ///
+    /// `variant` stands for the request's parameters besides its actions. Requests with different variants are not equal.
     ///
     /// # Errors
     /// Those of [`Coordinator::new`].
@@ -146,11 +148,13 @@ impl Coordinator {
         principal: Option<&str>,
         request: Request<'_>,
         first_table: &str,
+        variant: u8,
     ) -> Result<(Coordinator, Next<Outcome>), Failure> {
         let table =
             request.token.map(|_| request.home_table.ok_or_else(no_home_table)).transpose()?;
         let mut coordinator = Coordinator::of_request(request)?;
         let Coordinator { claimant, identity, digest, .. } = &mut coordinator;
+        *digest ^= u64::from(variant);
         *claimant = table.map(|it| Claimant::new(it, identity, first_table, principal));
         if table.is_some() && principal.is_some() {
             identity.token = token::varied(identity.token, *digest);

@@ -153,15 +153,21 @@ fn a_signature_is_valid_for_fifteen_minutes_either_way_and_a_presigned_one_until
 #[test]
 fn each_operation_needs_its_right_for_each_of_its_tables() {
     let item = r#"{"k":{"S":"a"}}"#;
-    let (name, arn) =
-        (r#""TableName":"shop""#, r#""ResourceArn":"arn:aws:dynamodb:r:0:table/shop""#);
+    let (name, arn) = (
+        r#""TableName":"shop""#,
+        r#""ResourceArn":"arn:aws:dynamodb:us-east-1:000000000000:table/shop""#,
+    );
     let create = r#""KeySchema":[{"AttributeName":"k","KeyType":"HASH"}],"BillingMode":"PAY_PER_REQUEST",
         "AttributeDefinitions":[{"AttributeName":"k","AttributeType":"S"}]"#;
     let query = r#""KeyConditionExpression":"k=:k","ExpressionAttributeValues":{":k":{"S":"a"}}"#;
     let batch = |each: &str| format!(r#""RequestItems":{{"free":{each},"shop":{each}}}"#);
     let statement = |text: &str| format!(r#""Statement":"{text}""#);
     let recovery = r#""PointInTimeRecoverySpecification":{"PointInTimeRecoveryEnabled":true}"#;
-    let backup = |table| format!(r#""BackupArn":"arn:aws:dynamodb:r:0:table/{table}/backup/1234""#);
+    let backup = |table| {
+        format!(
+            r#""BackupArn":"arn:aws:dynamodb:us-east-1:000000000000:table/{table}/backup/1234""#
+        )
+    };
     let latest = |source, target| {
         format!(
             r#""SourceTableName":"{source}","TargetTableName":"{target}","UseLatestRestorableTime":true"#
@@ -171,7 +177,11 @@ fn each_operation_needs_its_right_for_each_of_its_tables() {
     let [read, write, admin, any] = [[1, 0, 0], [0, 1, 0], [0, 0, 1], [1, 1, 1]];
     for (operation, members, suffices) in [
         ("GetItem", format!(r#"{name},"Key":{item}"#), read),
-        ("Scan", r#""TableName":"arn:aws:dynamodb:r:0:table/shop""#.to_owned(), read),
+        (
+            "Scan",
+            r#""TableName":"arn:aws:dynamodb:us-east-1:000000000000:table/shop""#.to_owned(),
+            read,
+        ),
         ("Query", format!("{name},{query}"), read),
         ("BatchGetItem", batch(&format!(r#"{{"Keys":[{item}]}}"#)), read),
         ("PutItem", format!(r#"{name},"Item":{item}"#), write),

@@ -35,7 +35,9 @@ pub(super) fn tokenize(expression: &str) -> Vec<Token<'_>> {
         let run = |is_part: fn(&u8) -> bool| 1 + rest.bytes().skip(1).take_while(is_part).count();
         let (class, length) = match first {
             'a'..='z' | 'A'..='Z' => (Class::Word, run(is_word_byte)),
-            '0'..='9' => (Class::Digits, run(u8::is_ascii_digit)),
+            // A number has no leading zero.
+            '0' => (Class::Digits, 1),
+            '1'..='9' => (Class::Digits, run(u8::is_ascii_digit)),
             '#' if run(is_word_byte) > 1 => (Class::NamePlaceholder, run(is_word_byte)),
             ':' if run(is_word_byte) > 1 => (Class::ValuePlaceholder, run(is_word_byte)),
             _ if ["<>", "<=", ">="].iter().any(|pair| rest.starts_with(pair)) => (Class::Symbol, 2),

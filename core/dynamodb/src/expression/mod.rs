@@ -20,9 +20,9 @@ pub(crate) use key_condition::{KeyCondition, key_bytes, mirrored};
 pub(crate) use parser::{parse_condition, parse_projection};
 pub(crate) use placeholders::Placeholders;
 pub(crate) use tree::{Node, attribute_of, check_bounds, compile_error, shown, shown_path};
-pub(crate) use update::{CompiledUpdate, parse_update};
+pub(crate) use update::{Assigned, CompiledUpdate, Given, parse_update};
 
 /// The index of a list's element, if DynamoDB accepts it.
 pub(crate) fn list_index(digits: &str) -> Option<u32> {
-    digits.parse().ok().filter(|index| *index < u32::MAX)
+    digits.parse().ok().filter(|index| i32::try_from(*index).is_ok())
 }

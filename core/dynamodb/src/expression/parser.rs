@@ -88,9 +88,11 @@ impl<'t, 'p> Parser<'t, 'p> {
     ) -> Result<T> {
         let invalid = |problem: &str| Error::validation(format!("Invalid {parameter}: {problem}"));
         if text.len() > EXPRESSION_BYTES_MAX {
-            let size = text.len();
+            let is_shown = placeholders.is_older && parameter != "UpdateExpression";
+            let size =
+                if is_shown { format!(" expression size: {}", text.len()) } else { String::new() };
             return Err(invalid(&format!(
-                "Expression size has exceeded the maximum allowed size; expression size: {size}"
+                "Expression size has exceeded the maximum allowed size;{size}"
             )));
         }
         if text.is_empty() {

@@ -7,7 +7,7 @@ use forebay_core::limits::{ATTRIBUTE_NAME_BYTES_MAX, EXPRESSION_VALUE_BYTES_MAX}
 
 use super::lexer::is_word_byte;
 use crate::error::{Error, Exception, Result};
-use crate::json::{Members, Raw, decode_value, parse};
+use crate::json::{Members, Raw, decode_operand, parse};
 
 const NAMES: &str = "ExpressionAttributeNames";
 const VALUES: &str = "ExpressionAttributeValues";
@@ -32,6 +32,8 @@ pub(crate) struct Placeholders<'a> {
     pub(crate) containers: Vec<String>,
     /// The top-level attributes that an update expression has read so far.
     pub(super) operands: Vec<String>,
+    /// Messages have the wording of DynamoDB's older framework.
+    pub(crate) is_older: bool,
 }
 
 impl<'a> Placeholders<'a> {
@@ -50,10 +52,11 @@ impl<'a> Placeholders<'a> {
         };
         Ok(Placeholders {
             names: entries(NAMES, '#', names, has_expressions, name)?,
-            values: entries(VALUES, ':', values, has_expressions, decode_value)?,
+            values: entries(VALUES, ':', values, has_expressions, decode_operand)?,
             substituted_bytes: 0,
             containers: Vec::new(),
             operands: Vec::new(),
+            is_older: false,
         })
     }
 
@@ -110,7 +113,9 @@ fn entries<'a, T>(
         }
         match decode(raw) {
             Ok(value) => Ok(Entry { key, value, is_used: false }),
-            Err(Error { exception: Exception::Validation, message, .. }) => {
+            Err(Error { exception: Exception::Validation, message, .. })
+                if parameter == NAMES || raw.is_too_deep() =>
+            {
                 Err(invalid(&format!("contains invalid value: {message} for key {key}")))
             }
             Err(error) => Err(error),

@@ -1,4 +1,5 @@
-//! The words that an expression cannot use as attribute names, as DynamoDB's developer guide lists them.
+//! The words that an expression cannot use as attribute names, as DynamoDB's developer guide lists them. It also
+//! lists `SIZE`, which the service accepts.
 
 use std::sync::LazyLock;
 
@@ -39,7 +40,7 @@ const WORDS: &str = "
     RETURNS REVERSE REVOKE RIGHT ROLE ROLES ROLLBACK ROLLUP ROUTINE ROW ROWS RULE RULES SAMPLE
     SATISFIES SAVE SAVEPOINT SCAN SCHEMA SCOPE SCROLL SEARCH SECOND SECTION SEGMENT SEGMENTS SELECT
     SELF SEMI SENSITIVE SEPARATE SEQUENCE SERIALIZABLE SESSION SET SETS SHARD SHARE SHARED SHORT
-    SHOW SIGNAL SIMILAR SIZE SKEWED SMALLINT SNAPSHOT SOME SOURCE SPACE SPACES SPARSE SPECIFIC
+    SHOW SIGNAL SIMILAR SKEWED SMALLINT SNAPSHOT SOME SOURCE SPACE SPACES SPARSE SPECIFIC
     SPECIFICTYPE SPLIT SQL SQLCODE SQLERROR SQLEXCEPTION SQLSTATE SQLWARNING START STATE STATIC
     STATUS STORAGE STORE STORED STREAM STRING STRUCT STYLE SUB SUBMULTISET SUBPARTITION SUBSTRING
     SUBTYPE SUM SUPER SYMMETRIC SYNONYM SYSTEM TABLE TABLESAMPLE TEMP TEMPORARY TERMINATED TEXT THAN
@@ -62,9 +63,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_573_words_are_found_in_any_case() {
-        assert_eq!(SORTED.len(), 573);
+    fn all_572_words_are_found_in_any_case() {
+        assert_eq!(SORTED.len(), 572);
         assert!(SORTED.iter().all(|word| is_reserved(&word.to_lowercase())));
-        assert!(!is_reserved("city") && !is_reserved("name_"));
+        assert!(!is_reserved("size") && !is_reserved("name_"));
     }
 }

@@ -177,8 +177,8 @@ pub(crate) fn compile_error(parameter: &str, error: &ExpressionError) -> Error {
             let operand = match operand {
                 ValueType::S => "STRING",
                 ValueType::N => "NUMBER",
-                ValueType::B => "BINARY",
-                ValueType::Bool => "BOOLEAN",
+                ValueType::B => "Binary",
+                ValueType::Bool => "BOOL",
                 ValueType::Null => "NULL",
                 ValueType::M => "MAP",
                 _ => "LIST",

@@ -8,8 +8,9 @@
 //!           | "(" operand ")"
 //! ```
 
-use forebay_core::expression::{Path, SetValue, Update, UpdateExpression, UpdateOperand};
+use forebay_core::expression::{Path, SetValue, Step, Update, UpdateExpression, UpdateOperand};
 use forebay_core::item::Value;
+use forebay_core::item::size::value_size_bytes;
 
 use super::lexer::Class;
 use super::parser::Parser;
@@ -26,6 +27,58 @@ pub(crate) struct CompiledUpdate {
     pub(crate) targets: Vec<String>,
     /// The top-level attributes whose values it reads.
     pub(crate) operands: Vec<String>,
+    /// Empty for PartiQL, whose updates DynamoDB checks only by their results.
+    pub(crate) given: Given,
+}
+
+/// What the request gives an update's SET and ADD actions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Given {
+    /// The size of the names in their targets, and of each value at each use.
+    pub(crate) bytes: usize,
+    pub(crate) assigned: Vec<Assigned>,
+}
+
+/// A top-level attribute that an update sets to a given value.
+#[derive(Clone, Debug)]
+pub(crate) struct Assigned {
+    pub(crate) attribute: String,
+    pub(crate) type_name: &'static str,
+    /// It is an empty string or binary.
+    pub(crate) is_empty: bool,
+}
+
+impl Given {
+    pub(crate) fn set(&mut self, target: &Path, value: &SetValue) {
+        fn bytes(operand: &UpdateOperand) -> usize {
+            match operand {
+                UpdateOperand::Path(_) => 0,
+                UpdateOperand::Value(value) => value_size_bytes(value),
+                UpdateOperand::IfNotExists(_, otherwise) => bytes(otherwise),
+            }
+        }
+        self.bytes += name_bytes(target);
+        self.bytes += match value {
+            SetValue::Operand(operand) => bytes(operand),
+            SetValue::Sum(a, b) | SetValue::Difference(a, b) | SetValue::ListAppend(a, b) => {
+                bytes(a) + bytes(b)
+            }
+        };
+        if let ([Step::Name(name)], SetValue::Operand(UpdateOperand::Value(value))) =
+            (target.steps(), value)
+        {
+            let (type_name, is_empty) = (value.type_name(), value_size_bytes(value) == 0);
+            self.assigned.push(Assigned { attribute: name.clone(), type_name, is_empty });
+        }
+    }
+
+    pub(crate) fn add(&mut self, target: &Path, value: &Value) {
+        self.bytes += name_bytes(target) + value_size_bytes(value);
+    }
+}
+
+fn name_bytes(path: &Path) -> usize {
+    path.steps().iter().map(|step| if let Step::Name(name) = step { name.len() } else { 0 }).sum()
 }
 
 impl CompiledUpdate {
@@ -45,7 +98,7 @@ impl CompiledUpdate {
             .compile()
             .map_err(|error| compile_error(parameter, &in_written_order(error, targets)))?;
         let targets = targets.iter().map(|path| attribute_of(path).to_owned()).collect();
-        Ok(CompiledUpdate { update, targets, operands })
+        Ok(CompiledUpdate { update, targets, operands, given: Given::default() })
     }
 }
 
@@ -53,7 +106,12 @@ impl Default for CompiledUpdate {
     /// The update without actions, which only creates the item.
     fn default() -> CompiledUpdate {
         let update = UpdateExpression::new().compile().expect("an update may be empty");
-        CompiledUpdate { update, targets: Vec::new(), operands: Vec::new() }
+        CompiledUpdate {
+            update,
+            targets: Vec::new(),
+            operands: Vec::new(),
+            given: Given::default(),
+        }
     }
 }
 
@@ -61,12 +119,14 @@ pub(crate) fn parse_update(
     text: &str,
     placeholders: &mut Placeholders<'_>,
 ) -> Result<CompiledUpdate> {
-    let (update, targets) = Parser::run(PARAMETER, text, placeholders, Parser::update)?;
-    CompiledUpdate::new(PARAMETER, update, &targets, std::mem::take(&mut placeholders.operands))
+    let mut given = Given::default();
+    let (update, targets) = Parser::run(PARAMETER, text, placeholders, |it| it.update(&mut given))?;
+    let operands = std::mem::take(&mut placeholders.operands);
+    Ok(CompiledUpdate { given, ..CompiledUpdate::new(PARAMETER, update, &targets, operands)? })
 }
 
 impl Parser<'_, '_> {
-    fn update(&mut self) -> Result<(UpdateExpression, Vec<Path>)> {
+    fn update(&mut self, given: &mut Given) -> Result<(UpdateExpression, Vec<Path>)> {
         let (mut update, mut targets, mut clauses) =
             (UpdateExpression::new(), Vec::new(), Vec::new());
         while clauses.is_empty() || self.peek(0).class != Class::End {
@@ -82,9 +142,17 @@ impl Parser<'_, '_> {
                 let path = self.path()?;
                 targets.push(path.clone());
                 update = match clause {
-                    "SET" => update.set(path, self.expect("=").and_then(|()| self.set_value())?),
+                    "SET" => {
+                        let value = self.expect("=").and_then(|()| self.set_value())?;
+                        given.set(&path, &value);
+                        update.set(path, value)
+                    }
                     "REMOVE" => update.remove(path),
-                    "ADD" => update.add(path, self.value()?),
+                    "ADD" => {
+                        let value = self.value()?;
+                        given.add(&path, &value);
+                        update.add(path, value)
+                    }
                     _ => update.delete(path, self.value()?),
                 };
                 if !self.accept(",") {

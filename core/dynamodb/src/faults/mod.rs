@@ -202,13 +202,8 @@ impl Rule {
 fn is_operation(name: &str) -> bool {
     ["DynamoDB", "DynamoDBStreams"].iter().any(|service| {
         let target = format!("{service}_20120810.{name}");
-        let parsed = operations::parse(
-            &target,
-            b"{}",
-            Options::default(),
-            Namespace::default(),
-            &mut Vec::new(),
-        );
+        let request = Request { target, ..Request::unsigned("", b"{}") };
+        let parsed = operations::parse(&request, Options::default(), Namespace::default());
         !parsed.is_err_and(|error| error.exception == Exception::UnknownOperation)
     })
 }

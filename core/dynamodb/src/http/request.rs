@@ -1,6 +1,5 @@
 //! Splits a connection's bytes into requests. The work is linear in the input, however it is cut.
 
-use std::borrow::Cow;
 use std::io::Read;
 use std::sync::LazyLock;
 
@@ -9,7 +8,7 @@ use memchr::memmem::Finder;
 
 use super::{Framing, Head, Response, split};
 use crate::error::Error;
-use crate::json::Params;
+use crate::json::{Document, Params, Style};
 
 /// DynamoDB's limit. It applies before and after decompression.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -106,8 +105,9 @@ impl Request {
 
     /// The body's `TableName`, unvalidated.
     #[must_use]
-    pub fn table_name(&self) -> Option<Cow<'_, str>> {
-        Params::of_body(&self.body).ok()?.text("TableName").ok()?
+    pub fn table_name(&self) -> Option<String> {
+        let document = Document::of_body(&self.body).ok()?;
+        Params::new(document.root(), Style::of("")).ok()?.get("TableName").ok()?
     }
 
     /// The bytes that a signature covers.

@@ -1,247 +1,171 @@
-//! From DynamoDB's typed JSON to the item encoding, in one pass.
+//! From DynamoDB's typed JSON to the item encoding.
 
-use std::fmt;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use forebay_core::item::{Container, ContainerWriter, ItemError, Number, NumberError, ValueRef};
-use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ITEM_BYTES_MAX, NESTING_DEPTH_MAX};
-use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess};
+use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, NESTING_DEPTH_MAX, OPERAND_NESTING_DEPTH_MAX};
 
-use super::Raw;
-use super::params::Text;
+use super::{Raw, parse};
 use crate::error::{Error, Result, capitalized};
 
 /// Set members that a message about duplicates quotes.
 const QUOTED_MEMBERS_MAX: usize = 32;
+const TOO_LARGE: &str = "Item size has exceeded the maximum allowed size";
 
 /// The encoding of an item or key.
 pub(crate) fn decode_item(raw: Raw<'_>) -> Result<Vec<u8>> {
     // The item is decoded as a map, which does not count as a level of nesting.
-    let map = decode(raw, Part::Container(Container::Map), NESTING_DEPTH_MAX + 1)?;
-    let ValueRef::M(attributes) = ValueRef::trusted(&map) else { unreachable!("decoded as a map") };
-    Ok(attributes.to_item_bytes()?)
-}
-
-/// The encoding of one attribute value.
-pub(crate) fn decode_value(raw: Raw<'_>) -> Result<Vec<u8>> {
-    let value = decode(raw, Part::Typed, NESTING_DEPTH_MAX)?;
-    if ValueRef::trusted(&value).size_bytes() > ITEM_BYTES_MAX {
-        return Err(too_large());
-    }
-    Ok(value)
-}
-
-fn decode(raw: Raw<'_>, part: Part, levels: usize) -> Result<Vec<u8>> {
-    let mut output = Output {
-        bytes: Vec::with_capacity(raw.get().len().min(4096)),
-        binary: Vec::new(),
-        error: None,
+    let mut decoder = Decoder::new(raw);
+    decoder.map(raw, NESTING_DEPTH_MAX + 1)?;
+    let ValueRef::M(map) = ValueRef::trusted(&decoder.out) else {
+        unreachable!("decoded as a map")
     };
-    let mut reader = serde_json::Deserializer::from_str(raw.get());
-    match (Decoder { output: &mut output, part, levels }).deserialize(&mut reader) {
-        Ok(true) => Ok(output.bytes),
-        Ok(false) => Err(Error::serialization("Expected an object of attributes, found null")),
-        Err(error) => Err(output.error.unwrap_or_else(|| Error::serialization(error))),
-    }
+    Ok(map.to_item_bytes()?)
 }
 
-struct Output {
-    bytes: Vec<u8>,
+/// The encoding of one attribute value. It may be larger than an item.
+pub(crate) fn decode_value(raw: Raw<'_>) -> Result<Vec<u8>> {
+    let mut decoder = Decoder::new(raw);
+    decoder.value(raw, NESTING_DEPTH_MAX).map(|()| decoder.out)
+}
+
+/// The same for a value of an expression.
+pub(crate) fn decode_operand(raw: Raw<'_>) -> Result<Vec<u8>> {
+    let mut decoder = Decoder::new(raw);
+    decoder.value(raw, OPERAND_NESTING_DEPTH_MAX).map(|()| decoder.out)
+}
+
+/// Whether decoding failed for an item's size.
+pub(crate) fn is_too_large(error: &Error) -> bool {
+    error.message == TOO_LARGE
+}
+
+struct Decoder<'a> {
+    out: Vec<u8>,
     /// The buffer for each binary value.
     binary: Vec<u8>,
-    /// Why decoding stopped, unless the JSON had a wrong type.
-    error: Option<Error>,
+    /// The entries of the open maps, each map's sorted by name.
+    entries: Vec<Entry<'a>>,
 }
 
-impl Output {
-    /// Carries an error past serde, whose own errors are only text.
-    fn check<T, E: de::Error>(
-        &mut self,
-        result: std::result::Result<T, impl Into<Error>>,
-    ) -> std::result::Result<T, E> {
-        result.map_err(|error| {
-            self.error = Some(error.into());
-            E::custom("invalid")
-        })
+struct Entry<'a> {
+    /// The name's first bytes, which decide most comparisons.
+    prefix: u32,
+    name: Cow<'a, str>,
+    value: Raw<'a>,
+}
+
+/// In its methods, `levels` is the number of maps and lists that may still be opened.
+impl<'a> Decoder<'a> {
+    fn new(raw: Raw<'_>) -> Decoder<'a> {
+        let out = Vec::with_capacity(raw.json_bytes_hint().min(ENCODED_ITEM_BYTES_MAX));
+        Decoder { out, binary: Vec::new(), entries: Vec::new() }
     }
 
-    fn push_binary(&mut self, text: &str) -> Result<()> {
-        let mut buffer = std::mem::take(&mut self.binary);
-        self.push_scalar(ValueRef::B(binary(text, &mut buffer)?))?;
-        self.binary = buffer;
-        Ok(())
-    }
-
-    fn push_scalar(&mut self, value: ValueRef<'_>) -> Result<()> {
-        if self.bytes.len() + value.size_bytes() > ENCODED_ITEM_BYTES_MAX {
-            return Err(too_large());
+    /// Appends the value of an object such as `{"S": "text"}`.
+    fn value(&mut self, raw: Raw<'a>, levels: usize) -> Result<()> {
+        if raw.is_null() {
+            return Err(no_type());
         }
-        value.encode(&mut self.bytes);
-        Ok(())
-    }
-}
-
-/// What the next JSON value must be.
-#[derive(Clone, Copy)]
-enum Part {
-    /// An object such as `{"S": "text"}`.
-    Typed,
-    /// What follows `M`, `L`, `SS`, `NS` or `BS`.
-    Container(Container),
-}
-
-/// Appends one value. Its result is false for null, which appends nothing.
-struct Decoder<'o> {
-    output: &'o mut Output,
-    part: Part,
-    /// Maps and lists that may still be opened.
-    levels: usize,
-}
-
-impl<'a> DeserializeSeed<'a> for Decoder<'_> {
-    type Value = bool;
-
-    fn deserialize<D: Deserializer<'a>>(self, reader: D) -> std::result::Result<bool, D::Error> {
-        reader.deserialize_any(self)
-    }
-}
-
-impl<'a> de::Visitor<'a> for Decoder<'_> {
-    type Value = bool;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.part {
-            Part::Typed => "an AttributeValue",
-            Part::Container(Container::Map) => "an object",
-            Part::Container(_) => "a list",
-        })
-    }
-
-    fn visit_unit<E: de::Error>(self) -> std::result::Result<bool, E> {
-        match self.part {
-            Part::Typed => self.output.check(Err(no_type())),
-            Part::Container(_) => Ok(false),
-        }
-    }
-
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> std::result::Result<bool, A::Error> {
-        match self.part {
-            Part::Typed => return self.typed(map),
-            Part::Container(Container::Map) => {}
-            Part::Container(_) => return Err(de::Error::invalid_type(de::Unexpected::Map, &self)),
-        }
-        let mut writer = self.open(Container::Map)?;
-        while let Some(Text(name)) = map.next_key()? {
-            let pushed = writer.push_name(&name, &mut self.output.bytes);
-            self.output.check(pushed)?;
-            map.next_value_seed(self.child(Part::Typed))?;
-        }
-        self.close(writer)
-    }
-
-    fn visit_seq<A: SeqAccess<'a>>(mut self, mut list: A) -> std::result::Result<bool, A::Error> {
-        match self.part {
-            Part::Container(Container::List) => {}
-            Part::Typed | Part::Container(Container::Map) => {
-                return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
+        let (mut members, start) = (raw.element()?, self.out.len());
+        while let Some((name, value)) = members.next_member() {
+            if value.is_null() {
+                continue;
             }
-            Part::Container(set) => return self.set(set, list),
-        }
-        let writer = self.open(Container::List)?;
-        while list.next_element_seed(self.child(Part::Typed))?.is_some() {}
-        self.close(writer)
-    }
-}
-
-impl Decoder<'_> {
-    fn child(&mut self, part: Part) -> Decoder<'_> {
-        Decoder { output: self.output, part, levels: self.levels }
-    }
-
-    fn open<E: de::Error>(
-        &mut self,
-        container: Container,
-    ) -> std::result::Result<ContainerWriter, E> {
-        self.levels = self.output.check(self.levels.checked_sub(1).ok_or(ItemError::TooDeep))?;
-        if self.output.bytes.len() > ENCODED_ITEM_BYTES_MAX {
-            return self.output.check(Err(too_large()));
-        }
-        Ok(ContainerWriter::begin(container, &mut self.output.bytes))
-    }
-
-    fn close<E: de::Error>(self, writer: ContainerWriter) -> std::result::Result<bool, E> {
-        let finished = writer.finish(&mut self.output.bytes);
-        self.output.check(finished).map(|()| true)
-    }
-
-    fn typed<'a, A: MapAccess<'a>>(mut self, mut map: A) -> std::result::Result<bool, A::Error> {
-        let mut has_type = false;
-        while let Some(Text(name)) = map.next_key()? {
-            let mut container = |it| map.next_value_seed(self.child(Part::Container(it)));
-            let is_set = match &*name {
-                "M" => container(Container::Map)?,
-                "L" => container(Container::List)?,
-                "SS" => container(Container::StringSet)?,
-                "NS" => container(Container::NumberSet)?,
-                "BS" => container(Container::BinarySet)?,
-                name => self.scalar(name, &mut map)?,
-            };
-            if is_set && std::mem::replace(&mut has_type, true) {
-                return self.output.check(Err(Error::validation(
+            let end = self.out.len();
+            match name.plain_string() {
+                Some(name) => self.typed(name, value, levels)?,
+                None => self.typed(&name.string()?, value, levels)?,
+            }
+            if start < end && end < self.out.len() {
+                return Err(Error::validation(
                     "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the \
                      supported datatypes",
-                )));
+                ));
             }
         }
-        self.output.check(has_type.then_some(true).ok_or_else(no_type))
-    }
-
-    fn scalar<'a, A: MapAccess<'a>>(
-        &mut self,
-        name: &str,
-        map: &mut A,
-    ) -> std::result::Result<bool, A::Error> {
-        let output = &mut *self.output;
-        let pushed = match name {
-            "S" | "N" | "B" => map.next_value::<Option<Text<'a>>>()?.map(|Text(text)| match name {
-                "S" => output.push_scalar(ValueRef::S(&text)),
-                "N" => output.push_scalar(ValueRef::N(number(&text)?.as_ref())),
-                _ => output.push_binary(&text),
-            }),
-            "BOOL" | "NULL" => map.next_value::<Option<bool>>()?.map(|value| match name {
-                "BOOL" => output.push_scalar(ValueRef::Bool(value)),
-                _ if value => output.push_scalar(ValueRef::Null),
-                _ => Err(Error::invalid_parameter(
-                    "Null attribute value types must have the value of true",
-                )),
-            }),
-            _ => map.next_value::<IgnoredAny>().map(|_| None)?,
-        };
-        output.check(pushed.transpose()).map(|pushed| pushed.is_some())
-    }
-
-    fn set<'a, A: SeqAccess<'a>>(
-        self,
-        set: Container,
-        mut list: A,
-    ) -> std::result::Result<bool, A::Error> {
-        let output = self.output;
-        let mut writer = ContainerWriter::begin(set, &mut output.bytes);
-        let mut quoted = Vec::new();
-        while let Some(Text(text)) = list.next_element()? {
-            let mut push = |member: &[u8]| Ok(writer.push_member(member, &mut output.bytes)?);
-            let pushed: Result<()> = match set {
-                Container::StringSet => push(text.as_bytes()),
-                Container::NumberSet => number(&text).and_then(|number| push(number.as_bytes())),
-                _ => binary(&text, &mut output.binary).and_then(push),
-            };
-            output.check(pushed)?;
-            if quoted.len() < QUOTED_MEMBERS_MAX {
-                quoted.push(text);
-            }
+        match self.out.len() {
+            length if length == start => Err(no_type()),
+            ..=ENCODED_ITEM_BYTES_MAX => Ok(()),
+            _ => Err(too_large()),
         }
-        let finished = writer.finish(&mut output.bytes).map_err(|error| {
-            // Spelling and spacing are DynamoDB's.
+    }
+
+    /// Appends nothing for a name that is no type.
+    fn typed(&mut self, name: &str, raw: Raw<'a>, levels: usize) -> Result<()> {
+        match name {
+            "S" => push(ValueRef::S(&parse::<Cow<'_, str>>(raw)?), &mut self.out),
+            "N" => push(ValueRef::N(number(&parse::<Cow<'_, str>>(raw)?)?.as_ref()), &mut self.out),
+            "B" => push(ValueRef::B(binary(raw, &mut self.binary)?), &mut self.out),
+            "BOOL" => push(ValueRef::Bool(parse(raw)?), &mut self.out),
+            "NULL" if parse(raw)? => push(ValueRef::Null, &mut self.out),
+            "NULL" => Err(Error::invalid_parameter(
+                "Null attribute value types must have the value of true",
+            )),
+            "M" => self.map(raw, levels),
+            "L" => self.list(raw, levels),
+            "SS" => self.set(raw, Container::StringSet),
+            "NS" => self.set(raw, Container::NumberSet),
+            "BS" => self.set(raw, Container::BinarySet),
+            _ => Ok(()),
+        }
+    }
+
+    fn map(&mut self, raw: Raw<'a>, levels: usize) -> Result<()> {
+        let (mut members, first) = (raw.object()?, self.entries.len());
+        let levels = levels.checked_sub(1).ok_or(ItemError::TooDeep)?;
+        self.entries.reserve(20);
+        while let Some((name, value)) = members.next_member() {
+            // Each entry's encoding takes several bytes, so no more fit.
+            if self.entries.len() > ENCODED_ITEM_BYTES_MAX / 8 {
+                return Err(too_large());
+            }
+            let name = name.string()?;
+            let byte = |at| name.as_bytes().get(at).copied().unwrap_or(0);
+            self.entries.push(Entry {
+                prefix: u32::from_be_bytes([0, 1, 2, 3].map(byte)),
+                name,
+                value,
+            });
+        }
+        self.entries[first..]
+            .sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix).then_with(|| a.name.cmp(&b.name)));
+        let mut writer = ContainerWriter::begin(Container::Map, &mut self.out);
+        for index in first..self.entries.len() {
+            let Entry { ref name, value, .. } = self.entries[index];
+            writer.push_name(name, &mut self.out)?;
+            self.value(value, levels)?;
+        }
+        self.entries.truncate(first);
+        Ok(writer.finish(&mut self.out)?)
+    }
+
+    fn list(&mut self, raw: Raw<'a>, levels: usize) -> Result<()> {
+        let mut elements = raw.list()?;
+        let levels = levels.checked_sub(1).ok_or(ItemError::TooDeep)?;
+        let writer = ContainerWriter::begin(Container::List, &mut self.out);
+        elements.try_for_each(|element| self.value(element, levels))?;
+        Ok(writer.finish(&mut self.out)?)
+    }
+
+    fn set(&mut self, raw: Raw<'_>, set: Container) -> Result<()> {
+        let Decoder { out, binary: buffer, .. } = self;
+        let mut writer = ContainerWriter::begin(set, out);
+        for member in raw.list()? {
+            if member.is_null() {
+                return Err(Error::invalid_parameter("A set may not have null as a member"));
+            }
+            let text = || parse::<Cow<'_, str>>(member);
+            match set {
+                Container::StringSet => writer.push_member(text()?.as_bytes(), out),
+                Container::NumberSet => writer.push_member(number(&text()?)?.as_bytes(), out),
+                _ => writer.push_member(binary(member, buffer)?, out),
+            }?;
+        }
+        // Spelling and spacing are DynamoDB's.
+        writer.finish(out).map_err(|error| {
             Error::invalid_parameter(match (error, set) {
                 (ItemError::EmptySet, Container::StringSet) => {
                     "An string set  may not be empty".into()
@@ -250,20 +174,57 @@ impl Decoder<'_> {
                     "An number set  may not be empty".into()
                 }
                 (ItemError::EmptySet, _) => "Binary sets should not be empty".into(),
+                (ItemError::MemberOrder { .. }, Container::StringSet) => {
+                    format!(
+                        "Input collection [{}] contains duplicates.",
+                        shown(raw, set).join(", ")
+                    )
+                }
                 (ItemError::MemberOrder { .. }, Container::BinarySet) => {
                     format!(
                         "Input collection [{}]of type BS contains duplicates.",
-                        quoted.join(", ")
+                        shown(raw, set).join(",")
                     )
                 }
                 (ItemError::MemberOrder { .. }, _) => {
-                    format!("Input collection [{}] contains duplicates.", quoted.join(", "))
+                    "Input collection contains duplicates.".into()
                 }
                 _ => return error.into(),
             })
-        });
-        output.check(finished).map(|()| true)
+        })
     }
+}
+
+/// The members of a set with duplicates as DynamoDB shows them: sorted up to the first repeated one, and then as given.
+fn shown(raw: Raw<'_>, set: Container) -> Vec<String> {
+    let (mut sorted, mut rest) = (BTreeMap::new(), Vec::new());
+    for member in raw.contents().take(QUOTED_MEMBERS_MAX) {
+        let text = member.string().unwrap_or_default();
+        let bytes = match set {
+            Container::BinarySet => BASE64_STANDARD.decode(&*text).unwrap_or_default(),
+            _ => text.as_bytes().to_vec(),
+        };
+        let quoted = format!("\"{text:.256}\"");
+        match rest.is_empty() && !sorted.contains_key(&bytes) {
+            true => _ = sorted.insert(bytes, quoted),
+            false => rest.push(quoted),
+        }
+    }
+    sorted.into_values().chain(rest).collect()
+}
+
+#[inline(always)]
+fn push(value: ValueRef<'_>, out: &mut Vec<u8>) -> Result<()> {
+    let bytes = match value {
+        ValueRef::S(text) => text.len(),
+        ValueRef::B(bytes) => bytes.len(),
+        _ => 0,
+    };
+    if bytes > ENCODED_ITEM_BYTES_MAX {
+        return Err(too_large());
+    }
+    value.encode(out);
+    Ok(())
 }
 
 pub(crate) fn number(text: &str) -> Result<Number> {
@@ -277,7 +238,9 @@ pub(crate) fn number(text: &str) -> Result<Number> {
         Ok(number)
     };
     text.parse().and_then(check_zero).map_err(|error| {
+        let exponent = text.split_once(['e', 'E']).map_or("0", |it| it.1);
         Error::validation(match error {
+            _ if exponent.parse::<i64>().is_err() => not_numeric(text),
             NumberError::TooManyDigits => {
                 "Attempting to store more than 38 significant digits in a Number".into()
             }
@@ -287,15 +250,19 @@ pub(crate) fn number(text: &str) -> Result<Number> {
             NumberError::Underflow => {
                 "Number underflow. Attempting to store a number with magnitude smaller than supported range".into()
             }
-            _ => format!("The parameter cannot be converted to a numeric value: {text}"),
+            _ => not_numeric(text),
         })
     })
 }
 
-pub(super) fn binary<'b>(text: &str, buffer: &'b mut Vec<u8>) -> Result<&'b [u8]> {
+fn not_numeric(text: &str) -> String {
+    format!("The parameter cannot be converted to a numeric value: {text}")
+}
+
+pub(super) fn binary<'b>(raw: Raw<'_>, buffer: &'b mut Vec<u8>) -> Result<&'b [u8]> {
     buffer.clear();
     BASE64_STANDARD
-        .decode_vec(text, buffer)
+        .decode_vec(&*raw.base64()?, buffer)
         .map_err(|error| Error::serialization(format_args!("Invalid base64: {error}")))?;
     Ok(buffer)
 }
@@ -307,7 +274,7 @@ fn no_type() -> Error {
 }
 
 fn too_large() -> Error {
-    Error::validation("Item size has exceeded the maximum allowed size")
+    Error::validation(TOO_LARGE)
 }
 
 impl From<ItemError> for Error {
@@ -321,7 +288,10 @@ impl From<ItemError> for Error {
             ItemError::NameOrder { .. } => {
                 Error::serialization("Duplicate key in a map of attributes")
             }
-            ItemError::EmptyName => Error::invalid_parameter("Empty attribute name"),
+            ItemError::EmptyName => Error::validation("Empty attribute name"),
+            ItemError::NameTooLong { .. } => Error::invalid_parameter(
+                "Attribute name is too large, must be less than 65536 bytes",
+            ),
             error => Error::invalid_parameter(capitalized(error)),
         }
     }

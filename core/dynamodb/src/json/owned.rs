@@ -4,14 +4,15 @@ use forebay_core::item::{ItemRef, Value, ValueRef};
 use serde_json::value::RawValue;
 
 use super::encode::{write_item, write_value};
-use super::{decode_item, decode_value};
+use super::{Document, decode_item, decode_value};
 
 /// Parses one attribute value, such as `{"N":"1"}`.
 ///
 /// # Errors
 /// DynamoDB's message for an invalid value.
 pub fn value_from_json(json: &RawValue) -> Result<Value, String> {
-    let encoded = decode_value(json).map_err(|error| error.message)?;
+    let encoded = Document::new(json.get()).and_then(|it| decode_value(it.root()));
+    let encoded = encoded.map_err(|error| error.message)?;
     Ok(ValueRef::trusted(&encoded).to_value())
 }
 
@@ -29,7 +30,7 @@ pub fn value_to_json(value: &Value) -> String {
 /// # Errors
 /// DynamoDB's message for an invalid item.
 pub fn item_from_json(json: &RawValue) -> Result<Vec<u8>, String> {
-    decode_item(json).map_err(|error| error.message)
+    Document::new(json.get()).and_then(|it| decode_item(it.root())).map_err(|error| error.message)
 }
 
 /// Formats an item.

@@ -1,16 +1,16 @@
 //! Reads a request's parameters. A wrong JSON type is an error at once; violated constraints are collected and
-//! reported together, in the order in which the parameters are read.
+//! reported together, in the operation's [`Style`].
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use serde::Deserialize;
-use serde::de::{self, MapAccess, SeqAccess};
-use serde_json::value::RawValue;
-
+use super::document::Contents;
+use super::style::{Kind, Violation, camel_case};
+use super::types::FromJson;
+use super::{Raw, Style, parse};
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
 
@@ -19,6 +19,10 @@ const ENTRIES_MAX: usize = 4096;
 
 /// Characters of a value that a message quotes, so that the rule fits too.
 const QUOTED_CHARS_MAX: usize = 1100;
+/// Violations that one request collects. A message has space for fewer.
+const VIOLATIONS_MAX: usize = 256;
+/// No valid request names more tables.
+const ARNS_MAX: usize = 100;
 /// Ignored members that one request reports.
 const IGNORED_MAX: usize = 16;
 
@@ -30,26 +34,26 @@ const NEVER_IGNORED: &str = "BillingMode DeletionProtectionEnabled Disassociate 
     ProvisionedThroughput ProvisionedThroughputOverride ResourcePolicy SSESpecification SSEType StreamSpecification \
     TableClass TableClassOverride Update VectorIndexes VectorIndexOverride VectorIndexUpdates WarmThroughput";
 
-/// Well-formed JSON that has not been interpreted yet.
-pub(crate) type Raw<'a> = &'a RawValue;
-
 /// The members of an object, sorted by name.
 pub(crate) type Members<'a> = Vec<(Cow<'a, str>, Raw<'a>)>;
 
-pub(crate) fn parse<'a, T: Deserialize<'a>>(raw: Raw<'a>) -> Result<T> {
-    serde_json::from_str(raw.get()).map_err(Error::serialization)
+/// A table that a request names by its ARN.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NamedArn {
+    pub(crate) table: String,
+    pub(crate) arn: String,
+    pub(crate) region: String,
+    /// If the region is not the request's: the request's error, unless the table has a replica there.
+    pub(crate) refusal: Option<Error>,
 }
 
-/// A string that is borrowed unless it has escapes.
-#[derive(Deserialize)]
-pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
-
 /// What all objects of a request share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Findings {
-    violations: Vec<String>,
+    style: Style,
+    violations: Vec<Violation>,
     ignored: Vec<String>,
-    arn: Option<(String, String)>,
+    arns: Vec<NamedArn>,
 }
 
 /// The members of an object that have not been read yet.
@@ -61,53 +65,65 @@ pub(crate) struct Params<'a> {
     findings: Rc<RefCell<Findings>>,
     /// Where the request's table names belong.
     pub(crate) namespace: Namespace,
+    /// The region that the request was signed for, if any.
+    pub(crate) region: Option<&'a str>,
 }
 
 impl<'a> Params<'a> {
-    pub(crate) fn of_body(body: &'a [u8]) -> Result<Params<'a>> {
-        let body =
-            str::from_utf8(body).map_err(|_| Error::serialization("The body is not UTF-8"))?;
-        Ok(Params {
-            members: members(body)?,
-            path: String::new(),
-            findings: Rc::default(),
-            namespace: Namespace::default(),
-        })
+    /// The parameters of a request.
+    pub(crate) fn new(body: Raw<'a>, style: Style) -> Result<Params<'a>> {
+        Ok(Params { members: members(body.object()?)?, ..Params::empty(style.for_body(body)) })
     }
 
-    /// A nested object, which messages call `path`. Null has no members.
+    /// Collects violations apart from any request's.
+    pub(crate) fn empty(style: Style) -> Params<'a> {
+        let (violations, ignored, arns) = Default::default();
+        Params {
+            members: Vec::new(),
+            path: String::new(),
+            findings: Rc::new(RefCell::new(Findings { style, violations, ignored, arns })),
+            namespace: Namespace::default(),
+            region: None,
+        }
+    }
+
+    pub(crate) fn style(&self) -> Style {
+        self.findings.borrow().style
+    }
+
+    /// An object in a list or a map, which messages call `path`. Null has no members.
     pub(crate) fn nested(&self, path: impl Display, raw: Raw<'a>) -> Result<Params<'a>> {
         let (path, findings) = (format!("{}{path}.", self.path), Rc::clone(&self.findings));
-        let members = if raw.get() == "null" { Vec::new() } else { members(raw.get())? };
-        Ok(Params { members, path, findings, namespace: self.namespace })
+        let members = if raw.is_null() { Vec::new() } else { members(raw.element()?)? };
+        Ok(Params { members, path, findings, ..*self })
     }
 
     /// Takes a member; null counts as absent.
     pub(crate) fn raw(&mut self, name: &str) -> Option<Raw<'a>> {
         let index = self.members.iter().position(|(key, _)| key == name)?;
-        Some(self.members.remove(index).1).filter(|raw| raw.get() != "null")
+        Some(self.members.remove(index).1).filter(|raw| !raw.is_null())
     }
 
     /// A member, which stays unread.
     pub(crate) fn peek(&self, name: &str) -> Option<Raw<'a>> {
         let found = self.members.iter().find(|(key, _)| key == name);
-        found.map(|(_, raw)| *raw).filter(|raw| raw.get() != "null")
+        found.map(|(_, raw)| *raw).filter(|raw| !raw.is_null())
     }
 
     /// Records a violation if the member is absent.
     pub(crate) fn require(&mut self, name: &str) -> &mut Self {
         if self.peek(name).is_none() {
-            self.violation(name, None, "not be null");
+            self.violates(Kind::Missing, name, None, "Member must not be null");
         }
         self
     }
 
-    pub(crate) fn get<T: Deserialize<'a>>(&mut self, name: &str) -> Result<Option<T>> {
+    pub(crate) fn get<T: FromJson<'a>>(&mut self, name: &str) -> Result<Option<T>> {
         self.raw(name).map(parse).transpose()
     }
 
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<Cow<'a, str>>> {
-        Ok(self.get::<Text<'a>>(name)?.map(|text| text.0))
+        self.get(name)
     }
 
     /// A string of so many UTF-16 units.
@@ -150,10 +166,10 @@ impl<'a> Params<'a> {
     fn check_range(&self, name: &str, value: i64, range: RangeInclusive<i64>) {
         if value < *range.start() {
             let rule = format_args!("have value greater than or equal to {}", range.start());
-            self.violation(name, Some(&value), rule);
+            self.must(Kind::Bound, name, &value, rule);
         } else if value > *range.end() {
             let rule = format_args!("have value less than or equal to {}", range.end());
-            self.violation(name, Some(&value), rule);
+            self.must(Kind::Bound, name, &value, rule);
         }
     }
 
@@ -167,18 +183,20 @@ impl<'a> Params<'a> {
         let found = choices.iter().copied().find(|choice| *choice == text);
         if found.is_none() {
             let rule = format_args!("satisfy enum value set: [{}]", choices.join(", "));
-            self.violation(name, Some(&text), rule);
+            self.must(Kind::Choice, name, &text, rule);
         }
         Ok(found)
     }
 
     pub(crate) fn object(&mut self, name: &str) -> Result<Option<Params<'a>>> {
-        self.raw(name).map(|raw| self.nested(camel_case(name), raw)).transpose()
+        self.raw(name)
+            .map(|raw| raw.object().and_then(|_| self.nested(camel_case(name), raw)))
+            .transpose()
     }
 
     /// An object whose keys the caller chooses, in the order of the keys.
     pub(crate) fn map(&mut self, name: &str) -> Result<Option<Members<'a>>> {
-        self.raw(name).map(|raw| members(raw.get())).transpose()
+        self.raw(name).map(|raw| members(raw.object()?)).transpose()
     }
 
     pub(crate) fn list(
@@ -188,7 +206,7 @@ impl<'a> Params<'a> {
     ) -> Result<Option<Vec<Raw<'a>>>> {
         let Some(raw) = self.raw(name) else { return Ok(None) };
         let elements = Params::elements(raw)?;
-        self.check_length(name, &raw.get(), elements.len(), length);
+        self.check_length(name, &format_args!("{raw:?}"), elements.len(), length);
         Ok(Some(elements))
     }
 
@@ -210,9 +228,16 @@ impl<'a> Params<'a> {
     }
 
     pub(crate) fn elements(raw: Raw<'a>) -> Result<Vec<Raw<'a>>> {
-        let mut reader = serde_json::Deserializer::from_str(raw.get());
-        de::Deserializer::deserialize_seq(&mut reader, ElementsVisitor)
-            .map_err(Error::serialization)
+        let mut elements = Vec::new();
+        raw.list()?.try_for_each(|it| push_bounded(&mut elements, it)).map(|()| elements)
+    }
+
+    /// The value of `raw`, if that is an object whose only member has this name.
+    pub(crate) fn only_member(raw: Raw<'a>, name: &str) -> Option<Raw<'a>> {
+        let mut members = (raw.first() == b'{').then(|| raw.contents())?;
+        let (found, value) = members.next_member()?;
+        (found.plain_string()? == name && members.next().is_none() && !value.is_null())
+            .then_some(value)
     }
 
     pub(crate) fn check_length(
@@ -222,46 +247,81 @@ impl<'a> Params<'a> {
         length: usize,
         range: RangeInclusive<usize>,
     ) {
+        self.check_length_as(Kind::Bound, name, value, length, range);
+    }
+
+    pub(crate) fn check_length_as(
+        &self,
+        kind: Kind,
+        name: &str,
+        value: &dyn Display,
+        length: usize,
+        range: RangeInclusive<usize>,
+    ) {
         if length < *range.start() {
             let rule = format_args!("have length greater than or equal to {}", range.start());
-            self.violation(name, Some(value), rule);
+            self.must(kind, name, value, rule);
         } else if length > *range.end() {
             let rule = format_args!("have length less than or equal to {}", range.end());
-            self.violation(name, Some(value), rule);
+            self.must(kind, name, value, rule);
         }
     }
 
     /// Records that a member must `rule`.
     pub(crate) fn violation(&self, name: &str, value: Option<&dyn Display>, rule: impl Display) {
+        self.violates(Kind::Other, name, value, format_args!("Member must {rule}"));
+    }
+
+    fn must(&self, kind: Kind, name: &str, value: &dyn Display, rule: impl Display) {
+        self.violates(kind, name, Some(value), format_args!("Member must {rule}"));
+    }
+
+    /// Records that a member violates a constraint, which `rule` states completely.
+    pub(crate) fn violates(
+        &self,
+        kind: Kind,
+        name: &str,
+        value: Option<&dyn Display>,
+        rule: impl Display,
+    ) {
+        let violations = &mut self.findings.borrow_mut().violations;
+        if violations.len() < VIOLATIONS_MAX {
+            violations.push(self.violation_of(kind, name, value, rule));
+        }
+    }
+
+    /// The error that [`Params::violates`] would cause by itself.
+    pub(crate) fn error_for(&self, name: &str, value: &dyn Display, rule: impl Display) -> Error {
+        self.style().report(&[self.violation_of(Kind::Other, name, Some(value), rule)])
+    }
+
+    fn violation_of(
+        &self,
+        kind: Kind,
+        name: &str,
+        value: Option<&dyn Display>,
+        rule: impl Display,
+    ) -> Violation {
         let value = value.map_or_else(|| "null".to_owned(), quoted);
-        self.violated(format_args!("{value} at '{:.600}{}'", self.path, camel_case(name)), rule);
-    }
-
-    /// The same, for the members that DynamoDB names by their exact `path` and without their value.
-    pub(crate) fn violation_at(&self, path: &str, rule: impl Display) {
-        self.violated(format_args!("at '{path:.600}'"), rule);
-    }
-
-    fn violated(&self, subject: impl Display, rule: impl Display) {
-        let violation = format!("Value {subject} failed to satisfy constraint: Member must {rule}");
-        self.findings.borrow_mut().violations.push(violation);
+        let (path, member) = (format!("{:.600}", self.path), name.to_owned());
+        Violation { kind, path, member, value, rule: rule.to_string() }
     }
 
     /// Fails if a constraint was violated anywhere in the request so far.
     pub(crate) fn check_constraints(&self) -> Result<()> {
-        let violations = &self.findings.borrow().violations;
-        let plural = match violations.len() {
-            0 => return Ok(()),
-            1 => "",
-            _ => "s",
-        };
-        let (count, all) = (violations.len(), violations.join("; "));
-        Err(Error::validation(format!("{count} validation error{plural} detected: {all}")))
+        let Findings { style, violations, .. } = &*self.findings.borrow();
+        if violations.is_empty() { Ok(()) } else { Err(style.report(violations)) }
+    }
+
+    /// Words the error of a request whose parameters are invalid.
+    pub(crate) fn worded(&self, error: Error) -> Error {
+        let Findings { style, violations, .. } = &*self.findings.borrow();
+        if violations.is_empty() { style.fault(error) } else { error }
     }
 
     /// Fails if no code has read a member that is [`NEVER_IGNORED`]. Notes the other unread members.
     pub(crate) fn reject_unread(&self) -> Result<()> {
-        for (name, _) in self.members.iter().filter(|(_, raw)| raw.get() != "null") {
+        for (name, _) in self.members.iter().filter(|(_, raw)| !raw.is_null()) {
             if name == "MultiRegionConsistency" {
                 return Err(Error::unsupported(
                     "the parameter MultiRegionConsistency. For strong consistency across regions, run one cluster \
@@ -279,19 +339,17 @@ impl<'a> Params<'a> {
         Ok(())
     }
 
-    /// Notes that the request names a table by an ARN with this region.
-    pub(crate) fn note_arn(&self, table: &str, region: &str) {
-        self.findings.borrow_mut().arn.get_or_insert_with(|| (table.to_owned(), region.to_owned()));
+    pub(crate) fn note_arn(&self, arn: NamedArn) {
+        let arns = &mut self.findings.borrow_mut().arns;
+        if arns.len() < ARNS_MAX && !arns.iter().any(|it| it.arn == arn.arn) {
+            arns.push(arn);
+        }
     }
 
-    /// The first table and region that were noted.
-    pub(crate) fn take_arn(&self) -> Option<(String, String)> {
-        self.findings.borrow_mut().arn.take()
-    }
-
-    /// The names of the first members that were ignored anywhere in the request.
-    pub(crate) fn into_ignored(self) -> Vec<String> {
-        self.findings.take().ignored
+    /// The ARNs that were noted, and the names of the first members that were ignored anywhere in the request.
+    pub(crate) fn into_notes(self) -> (Vec<NamedArn>, Vec<String>) {
+        let Findings { arns, ignored, .. } = &mut *self.findings.borrow_mut();
+        (std::mem::take(arns), std::mem::take(ignored))
     }
 
     /// Both checks, once all members have been read.
@@ -302,7 +360,7 @@ impl<'a> Params<'a> {
 }
 
 /// A value as a message quotes it. A long one keeps its end, which may close a list.
-pub(crate) fn quoted(value: &dyn Display) -> String {
+fn quoted(value: &dyn Display) -> String {
     let text = value.to_string();
     match text.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((cut, _)) => {
@@ -312,19 +370,11 @@ pub(crate) fn quoted(value: &dyn Display) -> String {
     }
 }
 
-fn camel_case(name: &str) -> String {
-    let mut name = name.to_owned();
-    if let Some(first) = name.get_mut(..1) {
-        first.make_ascii_lowercase();
+fn members(mut contents: Contents<'_>) -> Result<Members<'_>> {
+    let mut members = Vec::new();
+    while let Some((name, raw)) = contents.next_member() {
+        push_bounded(&mut members, (name.string()?, raw))?;
     }
-    name
-}
-
-fn members(json: &str) -> Result<Members<'_>> {
-    let mut reader = serde_json::Deserializer::from_str(json);
-    let members = de::Deserializer::deserialize_map(&mut reader, MembersVisitor);
-    let members = members.and_then(|members| reader.end().map(|()| members));
-    let mut members = members.map_err(Error::serialization)?;
     members.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     match members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         Some(pair) => Err(Error::serialization(format_args!("Duplicate key: {}", pair[0].0))),
@@ -332,49 +382,11 @@ fn members(json: &str) -> Result<Members<'_>> {
     }
 }
 
-fn push_bounded<T, E: de::Error>(entries: &mut Vec<T>, entry: T) -> std::result::Result<(), E> {
+fn push_bounded<T>(entries: &mut Vec<T>, entry: T) -> Result<()> {
     if entries.len() == ENTRIES_MAX {
-        return Err(E::custom(format_args!("A parameter has more than {ENTRIES_MAX} entries")));
+        let message = format_args!("A parameter has more than {ENTRIES_MAX} entries");
+        return Err(Error::serialization(message));
     }
     entries.push(entry);
     Ok(())
-}
-
-struct MembersVisitor;
-
-impl<'a> de::Visitor<'a> for MembersVisitor {
-    type Value = Members<'a>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> std::result::Result<Self::Value, A::Error> {
-        let mut members = Vec::new();
-        while let Some((Text(name), raw)) = map.next_entry()? {
-            push_bounded(&mut members, (name, raw))?;
-        }
-        Ok(members)
-    }
-}
-
-struct ElementsVisitor;
-
-impl<'a> de::Visitor<'a> for ElementsVisitor {
-    type Value = Vec<Raw<'a>>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list")
-    }
-
-    fn visit_seq<A: SeqAccess<'a>>(
-        self,
-        mut list: A,
-    ) -> std::result::Result<Self::Value, A::Error> {
-        let mut elements = Vec::new();
-        while let Some(raw) = list.next_element()? {
-            push_bounded(&mut elements, raw)?;
-        }
-        Ok(elements)
-    }
 }

@@ -1,23 +1,18 @@
 //! Finds attribute values of the wrong JSON type, anywhere in a request. DynamoDB reports them before any other fault,
 //! whereas the operations decode values last, and stop at the first invalid one.
 
-use std::fmt;
-
-use serde::de::{
-    self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Unexpected,
-};
+use std::borrow::Cow;
 
 use super::decode::binary;
-use super::params::Text;
-use crate::error::{Error, Result};
+use super::{Raw, parse};
+use crate::error::Result;
+
+/// Bounds the recursion. A deeper value is invalid for its depth.
+const DEPTH_MAX: usize = 128;
 
 /// Fails with the `SerializationException` for the first such value.
-pub(crate) fn check_value_types(body: &[u8]) -> Result<()> {
-    match Shape::Parameters.deserialize(&mut serde_json::Deserializer::from_slice(body)) {
-        // Too deep a value is another kind of error.
-        Err(error) if error.is_data() => Err(Error::serialization(error)),
-        _ => Ok(()),
-    }
+pub(crate) fn check_value_types(body: Raw<'_>) -> Result<()> {
+    Shape::Parameters.check(body, DEPTH_MAX)
 }
 
 /// What a JSON value must be, unless it is null.
@@ -65,60 +60,28 @@ fn value_member(name: &str) -> Shape {
     }
 }
 
-impl<'a> DeserializeSeed<'a> for Shape {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'a>>(self, reader: D) -> std::result::Result<(), D::Error> {
-        match self {
-            Shape::Any => IgnoredAny::deserialize(reader).map(drop),
-            Shape::Flag => Option::<bool>::deserialize(reader).map(drop),
-            Shape::Text => Option::<Text<'a>>::deserialize(reader).map(drop),
-            Shape::Binary => Option::<Text<'a>>::deserialize(reader)?.map_or(Ok(()), |text| {
-                binary(&text.0, &mut Vec::new())
-                    .map(drop)
-                    .map_err(|error| de::Error::custom(error.message))
-            }),
-            _ => reader.deserialize_any(self),
-        }
-    }
-}
-
-impl<'a> de::Visitor<'a> for Shape {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Shape::Value => "an AttributeValue",
-            Shape::List(_) => "a list",
-            _ => "an object",
-        })
-    }
-
-    fn visit_unit<E: de::Error>(self) -> std::result::Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> std::result::Result<(), A::Error> {
-        if let Shape::List(_) = self {
-            return Err(de::Error::invalid_type(Unexpected::Map, &self));
-        }
-        while let Some(Text(name)) = map.next_key()? {
-            map.next_value_seed(match self {
-                Shape::Map(member) => *member,
-                Shape::Value => value_member(&name),
-                _ => parameter(&name),
-            })?;
-        }
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'a>>(self, mut list: A) -> std::result::Result<(), A::Error> {
-        let element = match self {
-            Shape::List(element) => *element,
-            Shape::Parameters => self,
-            _ => return Err(de::Error::invalid_type(Unexpected::Seq, &self)),
+impl Shape {
+    fn check(self, raw: Raw<'_>, depth: usize) -> Result<()> {
+        let Some(depth) = depth.checked_sub(1).filter(|_| !raw.is_null()) else { return Ok(()) };
+        let each = |element: Shape| raw.list()?.try_for_each(|it| element.check(it, depth));
+        let mut members = match self {
+            Shape::Any => return Ok(()),
+            Shape::Flag => return parse::<bool>(raw).map(drop),
+            Shape::Text => return parse::<Cow<'_, str>>(raw).map(drop),
+            Shape::Binary => return binary(raw, &mut Vec::new()).map(drop),
+            Shape::List(element) => return each(*element),
+            Shape::Parameters if raw.first() == b'[' => return each(self),
+            Shape::Value => raw.element()?,
+            Shape::Parameters | Shape::Map(_) => raw.object()?,
         };
-        while list.next_element_seed(element)?.is_some() {}
+        while let Some((name, value)) = members.next_member() {
+            let shape = match self {
+                Shape::Map(member) => *member,
+                Shape::Value => value_member(&name.string()?),
+                _ => parameter(&name.string()?),
+            };
+            shape.check(value, depth)?;
+        }
         Ok(())
     }
 }

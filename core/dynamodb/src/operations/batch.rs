@@ -1,10 +1,8 @@
 //! What BatchGetItem and BatchWriteItem share. Each item is a native request of its own, so that it is routed,
 //! throttled and charged by itself, as in DynamoDB.
 
-use std::borrow::Cow;
-
 use super::capacity::Consumed;
-use super::names::checked_table_name;
+use super::names::batch_table_names;
 use crate::error::{Error, Exception, Result};
 use crate::json::{Params, Raw};
 
@@ -18,15 +16,14 @@ pub(super) struct Tables {
 
 /// Reads `RequestItems`: the tables, and what is asked of each.
 pub(super) fn request_items<'a>(params: &mut Params<'a>) -> Result<(Tables, Vec<Raw<'a>>)> {
-    let Some(entries) = params.require("RequestItems").map("RequestItems")? else {
+    let items = params.require("RequestItems").peek("RequestItems");
+    let Some((items, entries)) = items.zip(params.map("RequestItems")?) else {
         return Ok(Default::default());
     };
-    if entries.is_empty() {
-        params.violation_at("RequestItems", "have length greater than or equal to 1");
-    }
-    let (keys, requests): (Vec<Cow<'a, str>>, _) = entries.into_iter().unzip();
-    let names = keys.iter().map(|key| checked_table_name(params, "RequestItems", key)).collect();
-    Ok((Tables { keys: keys.into_iter().map(Cow::into_owned).collect(), names }, requests))
+    params.check_length("RequestItems", &"{}", entries.len(), 1..=usize::MAX);
+    let (keys, requests): (Vec<String>, _) =
+        entries.into_iter().map(|(key, raw)| (key.into_owned(), raw)).unzip();
+    Ok((Tables { names: batch_table_names(params, &keys, items), keys }, requests))
 }
 
 /// The results of a batch's native requests.

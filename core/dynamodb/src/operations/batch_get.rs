@@ -17,6 +17,7 @@ use crate::native::{self, NativeReply, NativeRequest};
 
 /// DynamoDB's limit on the items of a response; the rest are unprocessed.
 const RESPONSE_ITEM_BYTES_MAX: usize = 16 * 1024 * 1024;
+const CHECKED_KEYS_MAX: usize = 2 * BATCH_GET_ITEMS_MAX;
 /// What `UnprocessedKeys` repeats of a table's request.
 const REPEATED: [&str; 4] =
     ["AttributesToGet", "ConsistentRead", "ProjectionExpression", "ExpressionAttributeNames"];
@@ -63,22 +64,14 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         let repeated =
             REPEATED.iter().filter_map(|name| Some((*name, request.peek(name)?.get().to_owned())));
         let repeated: Vec<_> = repeated.collect();
-        let listed = request.require("Keys").list("Keys", 0..=usize::MAX)?;
-        let path = || format!("RequestItems.{}.member.Keys", tables.keys[table]);
-        match listed.as_ref().map(Vec::len) {
-            None | Some(1..=BATCH_GET_ITEMS_MAX) => {}
-            Some(0) => request.violation_at(&path(), "have length greater than or equal to 1"),
-            Some(_) => request.violation_at(
-                &path(),
-                format_args!("have length less than or equal to {BATCH_GET_ITEMS_MAX}"),
-            ),
-        }
+        let listed = request.require("Keys").list("Keys", 1..=BATCH_GET_ITEMS_MAX)?;
         keys.extend(listed.into_iter().flatten().map(|key| (table, key)));
         let consistent = request.get("ConsistentRead")?.unwrap_or(false);
         sources.push((Source::read(&mut request, &[Clause::Projection])?, consistent, repeated));
-        request.finish()?;
-        if keys.len() > BATCH_GET_ITEMS_MAX {
-            return Err(Error::validation("Too many items requested for the BatchGetItem call"));
+        request.reject_unread()?;
+        // Other faults come before the count, but only within a bound.
+        if keys.len() > CHECKED_KEYS_MAX {
+            return params.check_constraints().and(Err(too_many()));
         }
     }
     params.finish()?;
@@ -99,7 +92,11 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     for (source, consistent, repeated) in sources {
         batch.table_reads.push(TableRead { clauses: source.compile()?, consistent, repeated });
     }
-    Ok(Box::new(batch))
+    if batch.reads.len() > BATCH_GET_ITEMS_MAX { Err(too_many()) } else { Ok(Box::new(batch)) }
+}
+
+fn too_many() -> Error {
+    Error::validation("Too many items requested for the BatchGetItem call")
 }
 
 impl Operation for BatchGet {
@@ -128,7 +125,7 @@ impl Operation for BatchGet {
         };
         check_distinct(self.reads.iter().map(key).collect::<Result<Vec<_>>>()?)?;
         for (read, table) in self.table_reads.iter().zip(&context.tables) {
-            read.clauses.containers.check(table)?;
+            read.clauses.containers.check_read(context, table)?;
         }
         self.tally = Tally::new(context.tables.len(), self.reads.len());
         let request = |read: &Read| {

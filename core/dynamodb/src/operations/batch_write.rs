@@ -17,7 +17,7 @@ use super::write_request::{Action, WriteRequest};
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::Right;
 use crate::error::{Error, Result};
-use crate::json::{ObjectWriter, Params, Raw, decode_item, quoted};
+use crate::json::{ObjectWriter, Params, Raw, decode_item};
 use crate::native::NativeReply;
 
 /// The member of DynamoDB's `WriteRequest`, and the member of that with the attributes.
@@ -48,35 +48,40 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let (tables, requests) = request_items(params)?;
     let report = Report::read(params)?;
     let metrics = CollectionMetrics::read(params)?;
-    params.finish()?;
     let mut listed = Vec::new();
     for (table, raw) in requests.into_iter().enumerate() {
-        let requests = Params::elements(raw)?;
-        if !(1..=BATCH_WRITE_ITEMS_MAX).contains(&requests.len()) {
-            return Err(Error::validation(format!(
-                "1 validation error detected: Value {} at 'requestItems' failed to satisfy constraint: Map value must \
-                 satisfy constraint: [Member must have length less than or equal to 25, Member must have length \
-                 greater than or equal to 1]",
-                quoted(&format_args!("{{{}={}}}", tables.keys[table], raw.get()))
-            )));
-        }
+        let requests = if raw.is_null() { Vec::new() } else { Params::elements(raw)? };
+        let (name, shown) =
+            (format!("RequestItems.{:.600}.member", tables.keys[table]), format_args!("{raw:?}"));
+        params.check_length(&name, &shown, requests.len(), 1..=BATCH_WRITE_ITEMS_MAX);
         listed.extend(
             requests.into_iter().zip(1_usize..).map(|(request, number)| (table, number, request)),
         );
-        if listed.len() > BATCH_WRITE_ITEMS_MAX {
-            return Err(Error::validation("Too many items requested for the BatchWriteItem call"));
-        }
+        listed.truncate(BATCH_WRITE_ITEMS_MAX + 1);
     }
-    let write = |(table, number, raw): (usize, usize, Raw<'_>)| {
+    params.finish()?;
+    if listed.len() > BATCH_WRITE_ITEMS_MAX {
+        return Err(Error::validation("Too many items requested for the BatchWriteItem call"));
+    }
+    let write = |(table, number, raw): (usize, usize, _)| {
+        // A write without faults needs no path for messages.
+        let plain = [Action::Put, Action::Delete].into_iter().find_map(|action| {
+            let (outer, inner) = members(&action);
+            Some((action, Params::only_member(Params::only_member(raw, outer)?, inner)?))
+        });
         let path = format_args!("requestItems.{}.member.{number}.member", tables.keys[table]);
-        let request = write_request(&mut params.nested(path, raw)?)?;
+        let (action, attributes) = match plain {
+            Some(plain) => plain,
+            None => read_write(&mut params.nested(path, raw)?)?,
+        };
+        let request = WriteRequest::new(action, decode_item(attributes)?);
         Ok(Write { table, request, is_processed: false })
     };
     let writes = listed.into_iter().map(write).collect::<Result<_>>()?;
     Ok(Box::new(BatchWrite { tables, writes, report, metrics, tally: Tally::default() }))
 }
 
-fn write_request(request: &mut Params<'_>) -> Result<WriteRequest> {
+fn read_write<'a>(request: &mut Params<'a>) -> Result<(Action, Raw<'a>)> {
     let (action, mut inner) =
         match (request.object("PutRequest")?, request.object("DeleteRequest")?) {
             (Some(put), None) => (Action::Put, put),
@@ -91,8 +96,7 @@ fn write_request(request: &mut Params<'_>) -> Result<WriteRequest> {
     let attributes = inner.require(member).raw(member);
     inner.finish()?;
     request.finish()?;
-    let attributes = decode_item(attributes.expect("its absence is a violated constraint"))?;
-    Ok(WriteRequest::new(action, attributes))
+    Ok((action, attributes.expect("its absence is a violated constraint")))
 }
 
 impl Operation for BatchWrite {

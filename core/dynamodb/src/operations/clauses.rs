@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use forebay_core::expression::{Condition, Projection};
 use forebay_core::table::TableRecord;
 
+use super::Context;
 use super::key::find_key_attribute;
 use crate::error::{Error, Result};
 use crate::expression::{
@@ -54,8 +55,8 @@ pub(super) struct Source<'a> {
     joiner: Option<&'static str>,
     names: Option<Members<'a>>,
     values: Option<Members<'a>>,
-    /// All that the operation has.
-    clauses: &'static [Clause],
+    /// Messages have the wording of DynamoDB's older framework.
+    is_older: bool,
 }
 
 /// The clauses, compiled.
@@ -82,11 +83,23 @@ pub(super) struct Containers(Vec<String>);
 impl Containers {
     /// Fails if one is a key attribute of the table.
     pub(super) fn check(&self, table: &TableRecord) -> Result<()> {
-        let Some(name) = find_key_attribute(&table.schema, &self.0) else { return Ok(()) };
-        Err(Error::validation(format!(
-            "Key attributes must be scalars; list random access '[]' and map lookup '.' are not allowed: Key: {name}"
-        )))
+        find_key_attribute(&table.schema, &self.0)
+            .map_or(Ok(()), |name| Err(not_scalar("Key", name)))
     }
+
+    /// The same for a read, which may not lead into an index's key either.
+    pub(super) fn check_read(&self, context: &Context, table: &TableRecord) -> Result<()> {
+        self.check(table)?;
+        let keys = || context.indexes_of(table).iter().flat_map(|it| it.schema.keys());
+        let found = self.0.iter().find(|name| keys().any(|key| key.name == **name));
+        found.map_or(Ok(()), |name| Err(not_scalar("IndexKey", name)))
+    }
+}
+
+fn not_scalar(kind: &str, name: &str) -> Error {
+    Error::validation(format!(
+        "Key attributes must be scalars; list random access '[]' and map lookup '.' are not allowed: {kind}: {name}"
+    ))
 }
 
 impl<'a> Source<'a> {
@@ -95,8 +108,8 @@ impl<'a> Source<'a> {
         params: &mut Params<'a>,
         clauses: &'static [Clause],
     ) -> Result<Source<'a>> {
-        let mut source =
-            Source { names: params.map("ExpressionAttributeNames")?, clauses, ..Source::default() };
+        let (names, is_older) = (params.map("ExpressionAttributeNames")?, !params.style().is_newer);
+        let mut source = Source { names, is_older, ..Source::default() };
         if clauses != [Clause::Projection] {
             source.values = params.map("ExpressionAttributeValues")?;
         }
@@ -110,7 +123,7 @@ impl<'a> Source<'a> {
     pub(super) fn read(params: &mut Params<'a>, clauses: &'static [Clause]) -> Result<Source<'a>> {
         let mut source = Source::read_expressions(params, clauses)?;
         if clauses != [Clause::Projection] {
-            source.joiner = params.choice("ConditionalOperator", &["AND", "OR"])?;
+            source.joiner = params.choice("ConditionalOperator", &["OR", "AND"])?;
         }
         for &clause in clauses {
             let (_, parameter) = clause.parameters();
@@ -130,10 +143,8 @@ impl<'a> Source<'a> {
     pub(super) fn compile(self) -> Result<Clauses> {
         check_not_mixed([&self])?;
         let mut clauses = Clauses { is_legacy: self.expressions.is_empty(), ..Clauses::default() };
-        if clauses.is_legacy && self.names.is_none() && self.values.is_some() {
-            return Err(values_without_expression(self.clauses));
-        }
         let mut placeholders = Placeholders::new(self.names, self.values, !clauses.is_legacy)?;
+        placeholders.is_older = self.is_older;
         for (clause, text) in &self.expressions {
             let (parameter, _) = clause.parameters();
             match clause {
@@ -196,18 +207,6 @@ impl<'a> Source<'a> {
             .filter(move |(_, it)| has_key_expression || !matches!(it, Legacy::Key(_)));
         legacy.map(|(parameter, _)| *parameter).chain(self.joiner.map(|_| "ConditionalOperator"))
     }
-}
-
-fn values_without_expression(clauses: &[Clause]) -> Error {
-    let absent = match clauses {
-        [Clause::Key, ..] => "FilterExpression and KeyConditionExpression are",
-        [Clause::Update, ..] => "UpdateExpression and ConditionExpression are",
-        [Clause::ScanFilter, ..] => "FilterExpression is",
-        _ => "ConditionExpression is",
-    };
-    Error::validation(format!(
-        "ExpressionAttributeValues can only be specified when using expressions: {absent} null"
-    ))
 }
 
 /// Fails if a request has both expressions and legacy parameters, even in different tables of a batch.

@@ -34,7 +34,7 @@ struct Collection {
 /// Measures the collections that a request has written to. Without `SIZE` or a local index, it does nothing.
 #[derive(Debug, Default)]
 pub(super) struct CollectionMetrics {
-    is_wanted: bool,
+    pub(super) is_wanted: bool,
     collections: Vec<Collection>,
     /// The collection of each request in the last round, and the replies that are outstanding.
     round: Vec<usize>,
@@ -114,7 +114,7 @@ impl CollectionMetrics {
 
     /// The same for a batch: a list for each table.
     pub(super) fn write_all(&self, body: &mut ObjectWriter, table_names: &[String]) {
-        if self.collections.is_empty() {
+        if !self.is_wanted {
             return;
         }
         let mut tables = ObjectWriter::new();

@@ -13,7 +13,7 @@ use super::write_request::{Action, WriteRequest};
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::Right;
 use crate::error::{Error, Result};
-use crate::json::{ObjectWriter, Params, Raw, decode_item};
+use crate::json::{ObjectWriter, Params, Raw, decode_item, is_too_large};
 use crate::native::{self, NativeReply, NativeRequest};
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Operation for Get {
     fn start(&mut self, context: &Context) -> Result<Next> {
         let table = &context.tables[0];
         key_of_key(table, &self.key)?;
-        self.clauses.containers.check(table)?;
+        self.clauses.containers.check_read(context, table)?;
         let get = GetRequest {
             table: table.id.0,
             epoch: 0,
@@ -76,7 +76,7 @@ impl Operation for Get {
         if let Some(item) = reply.item.as_ref() {
             body.item("Item", native::item(item)?);
         }
-        self.report.write(&mut body, name, consumed);
+        self.report.write(&mut body, context.as_given(name), consumed);
         Ok(Next::Done(body.finish()))
     }
 }
@@ -134,7 +134,10 @@ fn write(
     let on_failure = params.choice("ReturnValuesOnConditionCheckFailure", &["ALL_OLD", "NONE"])?;
     let source = Source::read(params, clauses)?;
     params.finish()?;
-    let attributes = decode_required(attributes)?;
+    let attributes = match decode_required(attributes) {
+        Err(error) if is_too_large(&error) => return Ok(Box::new(Oversized { table_name, error })),
+        decoded => decoded?,
+    };
     if verb != Verb::Update && !matches!(return_values, ReturnValues::None | ReturnValues::AllOld) {
         return Err(Error::validation("ReturnValues can only be ALL_OLD or NONE"));
     }
@@ -160,6 +163,27 @@ fn write(
     }))
 }
 
+/// A write of too large an item. DynamoDB reports a missing table first.
+#[derive(Debug)]
+struct Oversized {
+    table_name: [String; 1],
+    error: Error,
+}
+
+impl Operation for Oversized {
+    fn table_names(&self) -> &[String] {
+        &self.table_name
+    }
+
+    fn start(&mut self, _: &Context) -> Result<Next> {
+        Err(self.error.clone())
+    }
+
+    fn reply(&mut self, _: &Context, _: usize, _: &NativeReply) -> Result<Next> {
+        unreachable!("it sends nothing")
+    }
+}
+
 impl Operation for Write {
     fn ask(&self, asker: &Asker<'_>) -> Asked {
         let need =
@@ -174,6 +198,7 @@ impl Operation for Write {
     fn start(&mut self, context: &Context) -> Result<Next> {
         let table = &context.tables[0];
         self.request.check(table)?;
+        self.request.check_given_size()?;
         self.containers.check(table)?;
         let indexes = context.indexes_of(table);
         self.request.check_index_keys(indexes)?;
@@ -212,7 +237,7 @@ impl Write {
             self.body.item("Attributes", attributes);
         }
         let consumed = Consumed::new(units, reply.index_units()?);
-        self.report.write(&mut self.body, name, consumed);
+        self.report.write(&mut self.body, context.as_given(name), consumed);
         self.metrics.add(context, 0, &self.request.attributes);
         Ok(())
     }

@@ -62,7 +62,8 @@ use crate::auth::{Principal, Right};
 use crate::backup::BackupAction;
 use crate::call::{Options, Placement};
 use crate::error::{Error, Exception, Result};
-use crate::json::{Params, check_value_types};
+use crate::http::Request;
+use crate::json::{Document, NamedArn, Params, Style, check_value_types};
 use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
 use crate::transfer::Direction::{Export, Import};
@@ -72,6 +73,7 @@ pub(crate) use key::check_key_bytes;
 pub(crate) use names::{is_internal, name_in_arn};
 use needs::Asked;
 pub(crate) use needs::{Asker, Objection};
+pub(crate) use own_replica::check_foreign_arn;
 pub(crate) use stream_barrier::await_stream;
 pub(crate) use table_description::describe_request;
 pub(crate) use tags::described_tags;
@@ -84,6 +86,8 @@ pub(crate) struct Context {
     pub(crate) namespace: Namespace,
     /// The region that the request was signed for.
     pub(crate) region: Option<String>,
+    /// The ARNs by which it names tables.
+    pub(crate) arns: Vec<NamedArn>,
     pub(crate) host: String,
     /// None if the router verifies no signatures.
     pub(crate) principal: Option<Arc<Principal>>,
@@ -249,15 +253,19 @@ fn streams_operation(target: &str) -> Option<(Parser, Option<Right>)> {
     })
 }
 
-/// Parses the request that `X-Amz-Target` names. Also returns the right that it needs, unless it names no table.
-/// `ignored` gets the names of unknown members.
-pub(crate) fn parse(
-    target: &str,
-    body: &[u8],
-    options: Options,
-    namespace: Namespace,
-    ignored: &mut Vec<String>,
-) -> Result<(Box<dyn Operation>, Option<Right>)> {
+/// A valid request.
+pub(crate) struct Valid {
+    pub(crate) operation: Box<dyn Operation>,
+    /// The right that it needs, unless it names no table.
+    pub(crate) right: Option<Right>,
+    pub(crate) arns: Vec<NamedArn>,
+    /// The names of unknown members.
+    pub(crate) ignored: Vec<String>,
+}
+
+/// Parses a request of the operation that its `X-Amz-Target` names.
+pub(crate) fn parse(request: &Request, options: Options, namespace: Namespace) -> Result<Valid> {
+    let target = request.target.as_str();
     let (parse, right): (Parser, _) =
         match target.strip_prefix("DynamoDB_20120810.").unwrap_or_default() {
             "GetItem" => (item::get, Some(Right::Read)),
@@ -328,19 +336,26 @@ pub(crate) fn parse(
                 return Err(Error::new(Exception::UnknownOperation, message));
             }
         };
-    let mut params = Params::of_body(body)?;
+    let document = Document::of_body(&request.body)?;
+    let style = Style::of(target.strip_prefix("DynamoDB_20120810.").unwrap_or_default());
+    let mut params = Params::new(document.root(), style)?;
     params.namespace = namespace;
-    let operation = parse(&mut params);
+    params.region = request.region.as_deref();
+    let operation = parse(&mut params).map_err(|error| params.worded(error));
     let may_be_mistyped = match &operation {
         Err(error) => error.exception != Exception::Serialization,
         // It would report the fault as one statement's.
         Ok(_) => target.ends_with(".BatchExecuteStatement"),
     };
     if may_be_mistyped {
-        check_value_types(body)?;
+        check_value_types(document.root())?;
     }
-    let (operation, arn) = (operation?, params.take_arn());
-    *ignored = params.into_ignored();
+    let (operation, (arns, ignored)) = (operation?, params.into_notes());
     let right = operation.right(right);
-    Ok((own_replica::check(operation, right, arn), right))
+    Ok(Valid {
+        operation: own_replica::check(operation, right, arns.first()),
+        right,
+        arns,
+        ignored,
+    })
 }

@@ -1,5 +1,7 @@
-//! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing,
-//! except among the [replicas](super::own_replica) of a global table.
+//! Table names and ARNs. A cluster is one account in every region. An ARN may name any account, but only the request's
+//! region, or that of a [replica](super::own_replica) of a global table.
+
+use std::cell::OnceCell;
 
 use forebay_core::derived;
 pub(super) use forebay_core::derived::stream::label as stream_label;
@@ -8,11 +10,23 @@ use forebay_core::transaction::HOME_TABLE;
 
 use super::Context;
 use crate::error::{Error, Result};
-use crate::json::Params;
+use crate::json::{Constraint, NamedArn, Params, Raw};
+
+/// Characters of a name or ARN as a parameter.
+const GIVEN_NAME_MAX: usize = 1024;
+const PATTERN: &str = "satisfy regular expression pattern: [a-zA-Z0-9_.-]+";
+const ARN_FORMAT: &str = "format is 'arn:<awsPartition>:<vendor>:<region>:<subscriber>:resourceType/resourceName', where \
+    Resource name must have length less than or equal to 255, Resource name must have length greater than or equal to 3, \
+    Resource name must satisfy regular expression pattern: [a-zA-Z0-9_.-]+";
 
 impl Context {
     pub(super) fn region(&self) -> &str {
         self.region.as_deref().unwrap_or("us-east-1")
+    }
+
+    /// The table's ARN if the request gave that, and otherwise its name.
+    pub(super) fn as_given<'n>(&'n self, table: &'n str) -> &'n str {
+        self.arns.iter().find(|it| it.table == table).map_or(table, |it| &it.arn)
     }
 
     pub(crate) fn table_arn(&self, name: &str) -> String {
@@ -70,15 +84,128 @@ pub(super) fn table_name(params: &mut Params<'_>) -> Result<String> {
 
 /// The name of the table that `given` denotes; violations are recorded for `parameter`.
 pub(super) fn checked_table_name(params: &Params<'_>, parameter: &str, given: &str) -> String {
-    let name = name_in_arn(given).unwrap_or(given);
-    check_name(params, parameter, name);
-    with_region_noted(params, qualified(params, parameter, name), given)
+    if given.is_empty() || given.len() > GIVEN_NAME_MAX && given.chars().count() > GIVEN_NAME_MAX {
+        params.check_length(parameter, &given, given.len(), 1..=GIVEN_NAME_MAX);
+        return String::new();
+    }
+    let name = match given.starts_with("arn:").then(|| parse_table_arn(given)) {
+        None => given,
+        Some(Ok(name)) => name,
+        Some(Err(problem)) => {
+            let rule = worded(params, &problem, given);
+            params.violates(Constraint::NamePattern, parameter, Some(&given), rule);
+            return String::new();
+        }
+    };
+    if !is_table_name(name) {
+        let is_newer = params.style().is_newer;
+        let length = if is_newer { name.chars().count() } else { name.encode_utf16().count() };
+        check_name(
+            params,
+            parameter,
+            name,
+            length,
+            [Constraint::NameLength, Constraint::NamePattern],
+        );
+    }
+    check_not_internal(params, parameter, name);
+    let table = qualified(params, parameter, name);
+    // DynamoDB restores a table of another region too.
+    if parameter == "SourceTableArn" {
+        return table;
+    }
+    noted(params, table, given, || invalid_region(params, parameter, given))
 }
 
-/// Returns `table`. `given` is the name or ARN that denotes it.
-pub(super) fn with_region_noted(params: &Params<'_>, table: String, given: &str) -> String {
+/// The same for the keys of a batch's `RequestItems`. DynamoDB quotes all of `items`, and does not say what is wrong.
+pub(super) fn batch_table_names(
+    params: &Params<'_>,
+    keys: &[String],
+    items: Raw<'_>,
+) -> Vec<String> {
+    let (parameter, items) = ("RequestItems", format_args!("{items:?}"));
+    let rule = |key: &str| match key.starts_with("arn:") {
+        true => format!(
+            "Map keys must satisfy constraint: [Valid resource name or resource arn must be given. Valid resource arn \
+             {ARN_FORMAT}]"
+        ),
+        false => format!(
+            "Map keys must satisfy constraint: [Member must have length less than or equal to 255, Member must have \
+             length greater than or equal to 3, Member must {PATTERN}]"
+        ),
+    };
+    let (mut names, refusal) = (Vec::new(), OnceCell::new());
+    for key in keys {
+        let name =
+            if key.starts_with("arn:") { parse_table_arn(key).unwrap_or_default() } else { key };
+        if !is_table_name(name) {
+            params.violates(Constraint::Other, parameter, Some(&items), rule(key));
+            break;
+        }
+        check_not_internal(params, parameter, name);
+        let refusal =
+            || refusal.get_or_init(|| params.error_for(parameter, &items, rule(key))).clone();
+        names.push(noted(params, qualified(params, parameter, name), key, refusal));
+    }
+    names
+}
+
+/// The name in a table's ARN, or what is wrong with the ARN.
+fn parse_table_arn(arn: &str) -> std::result::Result<&str, String> {
+    let malformed = || format!("Valid ARN {ARN_FORMAT}");
+    let fields: Vec<&str> = arn.splitn(6, ':').collect();
+    let [_, partition, vendor, region, account, resource] = fields[..] else {
+        return Err(malformed());
+    };
+    let (kind, name) = resource.split_once('/').ok_or_else(malformed)?;
+    if [partition, vendor, region, kind, name].contains(&"") || name.contains('/') {
+        return Err(malformed());
+    }
+    // Responses have the partition `aws` in every region. The others are named after their regions, as `aws-cn` is.
+    let is_partition = partition == "aws"
+        || partition.strip_prefix("aws-").is_some_and(|it| !it.is_empty() && region.contains(it));
+    let is_account = account.len() == 12 && account.bytes().all(|it| it.is_ascii_digit());
+    let of_name = |rule: &str| format!("Table name of ARN must {rule}");
+    Err(match name.len() {
+        _ if !is_partition => "Invalid AWS partition".to_owned(),
+        _ if vendor != "dynamodb" => "Invalid vendor code".to_owned(),
+        _ if !is_account => "Invalid subscriber ID".to_owned(),
+        _ if kind != "table" => "Invalid resource type".to_owned(),
+        _ if is_table_name(name) => return Ok(name),
+        _ if !is_well_formed(name) => of_name(PATTERN),
+        ..TABLE_NAME_BYTES_MIN => of_name("have length greater than or equal to 3"),
+        _ => of_name("have length less than or equal to 255"),
+    })
+}
+
+/// The older framework repeats an ARN after its invalid field.
+fn worded(params: &Params<'_>, problem: &str, arn: &str) -> String {
+    match !params.style().is_newer && problem.starts_with("Invalid") {
+        true => format!("{problem} in '{arn:.400}'"),
+        false => problem.to_owned(),
+    }
+}
+
+fn invalid_region(params: &Params<'_>, parameter: &str, arn: &str) -> Error {
+    params.error_for(parameter, &arn, worded(params, "Invalid AWS region", arn))
+}
+
+/// Returns `table`. `arn` is the `ResourceArn` that denotes it.
+pub(super) fn with_region_noted(params: &Params<'_>, table: String, arn: &str) -> String {
+    noted(params, table, arn, || invalid_region(params, "ResourceArn", arn))
+}
+
+/// Returns `table`. `given` is the name or ARN that denotes it. The call checks an ARN's region before it begins.
+fn noted(
+    params: &Params<'_>,
+    table: String,
+    given: &str,
+    refusal: impl FnOnce() -> Error,
+) -> String {
     if let Some(region) = given.strip_prefix("arn:").and_then(|it| it.split(':').nth(2)) {
-        params.note_arn(&table, region);
+        let refusal = params.region.is_some_and(|it| it != region).then(refusal);
+        let (arn, region) = (given.to_owned(), region.to_owned());
+        params.note_arn(NamedArn { table: table.clone(), arn, region, refusal });
     }
     table
 }
@@ -87,7 +214,8 @@ fn qualified(params: &Params<'_>, parameter: &str, name: &str) -> String {
     let qualified = params.namespace.qualify(name);
     if name.len() <= TABLE_NAME_BYTES_MAX {
         let prefix_bytes = qualified.len() - name.len();
-        params.check_length(parameter, &name, name.len(), 0..=TABLE_NAME_BYTES_MAX - prefix_bytes);
+        let range = 0..=TABLE_NAME_BYTES_MAX - prefix_bytes;
+        params.check_length_as(Constraint::Other, parameter, &name, name.len(), range);
     }
     qualified
 }
@@ -103,18 +231,29 @@ pub(super) fn optional_table_name(
 /// Reads the optional name of an index or backup.
 pub(super) fn optional_name(params: &mut Params<'_>, parameter: &str) -> Result<Option<String>> {
     let name = params.get::<String>(parameter)?;
-    name.iter().for_each(|name| check_name(params, parameter, name));
+    if let Some(name) = &name {
+        check_name(params, parameter, name, name.chars().count(), [Constraint::Other; 2]);
+        check_not_internal(params, parameter, name);
+    }
     Ok(name)
 }
 
-fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
+/// `kinds` are those of the constraints on its length and on its pattern.
+fn check_name(
+    params: &Params<'_>,
+    parameter: &str,
+    name: &str,
+    length: usize,
+    kinds: [Constraint; 2],
+) {
+    let range = TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX;
+    params.check_length_as(kinds[0], parameter, &name, length, range);
     if !is_well_formed(name) {
-        params.violation(
-            parameter,
-            Some(&name),
-            "satisfy regular expression pattern: [a-zA-Z0-9_.-]+",
-        );
+        params.violates(kinds[1], parameter, Some(&name), format_args!("Member must {PATTERN}"));
     }
+}
+
+fn check_not_internal(params: &Params<'_>, parameter: &str, name: &str) {
     if derived::kind_of(name).is_some() {
         params.violation(
             parameter,
@@ -125,8 +264,6 @@ fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
     if name == HOME_TABLE {
         params.violation(parameter, Some(&name), "not name the internal table of transactions");
     }
-    let length = name.encode_utf16().count();
-    params.check_length(parameter, &name, length, TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX);
 }
 
 pub(super) fn is_table_name(name: &str) -> bool {
@@ -140,5 +277,7 @@ pub(crate) fn is_internal(name: &str) -> bool {
 
 fn is_well_formed(name: &str) -> bool {
     !name.is_empty()
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
 }

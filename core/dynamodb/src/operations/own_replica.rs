@@ -1,5 +1,5 @@
-//! Rejects an operation on a table that is named by the ARN of its replica in another region. The operation would
-//! otherwise change or describe the replica here.
+//! The regions in a global table's ARNs. A request may name any replica's, whichever region it is signed for. But an
+//! operation on the table itself rejects another replica's, because it would change or describe the replica here.
 
 use super::names::table_arn;
 use super::needs::{Asked, Asker};
@@ -7,6 +7,7 @@ use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation};
 use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
+use crate::json::NamedArn;
 use crate::native::NativeReply;
 
 impl Table {
@@ -26,6 +27,21 @@ impl Table {
     }
 }
 
+/// Checks an ARN whose region is not the request's, given the reply to a [`describe_request`] for its table.
+pub(crate) fn check_foreign_arn(arn: &NamedArn, refusal: Error, reply: &NativeReply) -> Result<()> {
+    let replicas = match Table::from_reply(reply, &arn.table) {
+        Ok(table) => table.settings.feature_state.replicas,
+        Err(error) if error.exception == Exception::ResourceNotFound => None,
+        Err(error) => return Err(error),
+    };
+    let regions = replicas.map(|it| it.regions);
+    match regions.is_some_and(|it| it.region == arn.region || it.members.contains_key(&arn.region))
+    {
+        true => Ok(()),
+        false => Err(refusal),
+    }
+}
+
 #[derive(Debug)]
 struct Checked {
     /// The ARN's table and region, until they are checked.
@@ -37,12 +53,13 @@ struct Checked {
 pub(super) fn check(
     operation: Box<dyn Operation>,
     right: Option<Right>,
-    arn: Option<(String, String)>,
+    arn: Option<&NamedArn>,
 ) -> Box<dyn Operation> {
     let is_on_table = matches!(right, Some(Right::Admin | Right::Describe))
         && operation.table_names().is_empty()
         && operation.copied_table().is_none();
-    if is_on_table && arn.is_some() { Box::new(Checked { arn, operation }) } else { operation }
+    let arn = arn.filter(|_| is_on_table).map(|it| (it.table.clone(), it.region.clone()));
+    if arn.is_some() { Box::new(Checked { arn, operation }) } else { operation }
 }
 
 impl Operation for Checked {

@@ -172,13 +172,7 @@ impl Page {
         let selections =
             ["SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"];
         let select = params.choice("Select", &selections)?;
-        // DynamoDB words this violation differently for Query and Scan.
-        let is_query = matches!(range, Range::Query { .. });
-        let limit_min = if is_query { i64::MIN } else { 1 };
-        let limit = params.integer("Limit", limit_min..=i32::MAX.into())?;
-        if is_query && limit.is_some_and(|limit| limit < 1) {
-            params.violation_at("Limit", "have value greater than or equal to 1");
-        }
+        let limit = params.integer("Limit", 1..=i32::MAX.into())?;
         let limit = limit.map(|limit| limit as u64);
         let consistent = params.get("ConsistentRead")?.unwrap_or(false);
         let start_key = params.raw("ExclusiveStartKey");
@@ -242,7 +236,7 @@ impl Page {
                 "Consistent reads are not supported on global secondary indexes",
             ));
         }
-        self.clauses.containers.check(table)?;
+        self.clauses.containers.check_read(context, table)?;
         if let Some(index) = index {
             index.check_selection(self.select, &self.clauses)?;
             self.entries = Entries::of(self, index)?;
@@ -532,7 +526,7 @@ impl Page {
             body.item("LastEvaluatedKey", ItemRef::trusted(key));
         }
         body.literal("ScannedCount", scanned_count);
-        self.report.write(&mut body, &self.table_name[0], self.consumed(context));
+        self.report.write(&mut body, context.as_given(&self.table_name[0]), self.consumed(context));
         Next::Done(body.finish())
     }
 }

@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
     pub(super) fn encoded_parameters(&self) -> Result<Vec<Vec<u8>>> {
         let mut total_bytes = 0;
         let decode = |raw: &Raw<'_>| {
-            let value = decode_value(raw).map_err(|it| partiql::parameter_error(raw.get(), it))?;
+            let value = decode_value(*raw).map_err(|it| partiql::parameter_error(raw.get(), it))?;
             total_bytes += value.len();
             match total_bytes > EXPRESSION_VALUE_BYTES_MAX {
                 true => Err(Error::validation("The parameters of the statement exceed 2 MB")),
@@ -82,7 +82,7 @@ impl<'a> Source<'a> {
             ));
         }
         // A bad name fails only its own statement, so its violations are kept apart from the request's.
-        let names = Params::of_body(b"{}")?;
+        let names = Params::empty(crate::json::Style::of("ExecuteStatement"));
         statement.table =
             namespace.qualify(&checked_table_name(&names, "TableName", &statement.table));
         statement.index = statement.index.map(|it| checked_table_name(&names, "IndexName", &it));

@@ -3,12 +3,13 @@
 use forebay_core::derived::index::check_item;
 use forebay_core::expression::Condition;
 use forebay_core::item::ItemRef;
-use forebay_core::message::{DeleteRequest, PutRequest, ReturnValues, UpdateRequest};
-use forebay_core::table::{IndexKey, TableRecord};
+use forebay_core::limits::ITEM_BYTES_MAX;
+use forebay_core::message::{DeleteRequest, ErrorCause, PutRequest, ReturnValues, UpdateRequest};
+use forebay_core::table::{IndexKey, KeyType, TableRecord};
 
 use super::key::{find_key_attribute, key_of_item, key_of_key};
 use crate::error::{Error, Result};
-use crate::expression::CompiledUpdate;
+use crate::expression::{Assigned, CompiledUpdate};
 use crate::native::NativeRequest;
 
 /// What a write does.
@@ -55,15 +56,29 @@ impl WriteRequest {
         Ok(())
     }
 
-    /// Checks the index keys of a put. Only the leader knows the item that an update results in.
-    pub(super) fn check_index_keys(&self, indexes: &[IndexKey]) -> Result<()> {
-        if !matches!(self.action, Action::Put) {
-            return Ok(());
+    /// Checks the size of what an update is given, which DynamoDB limits even if the item stays small.
+    pub(super) fn check_given_size(&self) -> Result<()> {
+        match &self.action {
+            Action::Update(update) if update.given.bytes > ITEM_BYTES_MAX => {
+                Err(Error::update_too_large())
+            }
+            _ => Ok(()),
         }
-        let check =
-            |it: &IndexKey| check_item(&it.name, &it.schema, ItemRef::trusted(&self.attributes));
-        let invalid = |(cause, message)| Error { cause, ..Error::validation(message) };
-        indexes.iter().try_for_each(check).map_err(invalid)
+    }
+
+    /// Checks the index keys that the request gives. Only the leader knows the item that an update results in.
+    pub(super) fn check_index_keys(&self, indexes: &[IndexKey]) -> Result<()> {
+        let check = |index: &IndexKey| match &self.action {
+            Action::Put => {
+                check_item(&index.name, &index.schema, ItemRef::trusted(&self.attributes))
+                    .map_err(|(cause, message)| Error { cause, ..Error::validation(message) })
+            }
+            Action::Update(update) => check_assigned_keys(index, &update.given.assigned),
+            Action::Delete => Ok(()),
+        };
+        // DynamoDB names the first index in alphabetical order.
+        let errors = indexes.iter().filter_map(|it| Some((&it.name, check(it).err()?)));
+        errors.min_by_key(|it| it.0).map_or(Ok(()), |it| Err(it.1))
     }
 
     pub(super) fn to_native(&self, table: &TableRecord) -> NativeRequest {
@@ -97,4 +112,27 @@ impl WriteRequest {
             }),
         }
     }
+}
+
+fn check_assigned_keys(index: &IndexKey, assigned: &[Assigned]) -> Result<()> {
+    for key in index.schema.keys() {
+        let Some(value) = assigned.iter().find(|it| it.attribute == key.name) else { continue };
+        let (expected, found) = (key.key_type.name(), value.type_name);
+        if found != expected {
+            return Err(Error::invalid_parameter(format_args!(
+                "Type mismatch for Index Key {} Expected: {expected} Actual: {found} IndexName: {}",
+                key.name, index.name
+            )));
+        }
+        if value.is_empty {
+            let message = format!(
+                "One or more parameter values are not valid. The update expression attempted to update a secondary \
+                 index key to a value that is not supported. The AttributeValue for a key attribute cannot contain an \
+                 empty {} value.",
+                if key.key_type == KeyType::B { "binary" } else { "string" }
+            );
+            return Err(Error { cause: ErrorCause::EmptyKey, ..Error::validation(message) });
+        }
+    }
+    Ok(())
 }

@@ -138,7 +138,7 @@ fn invalid_conditions_have_dynamodbs_messages() {
 fn size_depth_and_substitution_are_bounded() {
     let filter = |text: String| Script::new("Scan", &request("FilterExpression", &text));
     filter(format!("{:4096}", "n = :one")).sent();
-    filter(format!("{:4097}", "n = :one")).assert_invalid("expression size: 4097");
+    filter(format!("{:4097}", "n = :one")).assert_invalid("Expression size has exceeded");
     filter("(".repeat(4096)).assert_invalid("nested too deeply");
     filter("NOT ".repeat(1024)).assert_invalid("nested too deeply");
     filter("size(".repeat(800)).assert_invalid("nested too deeply");

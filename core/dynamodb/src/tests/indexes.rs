@@ -152,7 +152,7 @@ fn create_table_names_what_is_wrong_with_an_index() {
 #[test]
 fn derived_tables_cannot_be_named() {
     let name = index_table_name("things", "by-age");
-    let arn = format!("arn:aws:dynamodb:r:1:table/{name}");
+    let arn = format!("arn:aws:dynamodb:r:000000000000:table/{name}");
     for (operation, body) in [
         ("Scan", json!({ "TableName": name })),
         ("DeleteTable", json!({ "TableName": arn })),

@@ -6,6 +6,7 @@ mod expressions;
 mod faults;
 mod indexed_writes;
 mod indexes;
+mod item_rules;
 mod local_reads;
 mod partiql;
 mod policies;
@@ -13,10 +14,12 @@ mod policy_tags;
 mod replies;
 mod sessions;
 mod streams;
+mod table_arns;
 mod throughput;
 mod transactions;
 mod validation;
 mod vectors;
+mod wording;
 
 use std::sync::Arc;
 

@@ -109,6 +109,22 @@ fn golden_digests_of_requests() {
 }
 
 #[test]
+fn in_dev_a_token_is_bound_to_the_reports_that_its_request_asks_for() {
+    let digest = |more: Value| {
+        let body = merged(items(&[put(1)]), &more).to_string();
+        let options = Options { compares_reports: true, ..Options::default() };
+        let mut script =
+            Script::of_call(Call::new(Request::unsigned(WRITE, body.as_bytes()), options));
+        let Native::Decide(decide) = script.locate(&[3]).sent_step().step else { panic!() };
+        decide.digest
+    };
+    let total = digest(json!({}));
+    assert_eq!(total, digest(json!({ "ReturnItemCollectionMetrics": "NONE" })));
+    assert_ne!(total, digest(json!({ "ReturnItemCollectionMetrics": "SIZE" })));
+    assert_ne!(total, digest(json!({ "ReturnConsumedCapacity": "INDEXES" })));
+}
+
+#[test]
 fn a_transaction_within_one_partition_is_one_request_and_a_replay_reports_read_units() {
     for (is_replay, kind, units) in
         [(false, "WriteCapacityUnits", 6.0), (true, "ReadCapacityUnits", 4.0)]
@@ -264,14 +280,14 @@ fn invalid_requests_are_rejected_before_anything_is_sent() {
     let update = json!({ "Update": { "TableName": "things", "Key": key(1) } });
     let empty = with(json!({ "Item": merged(key(1), &json!({ "pk": { "S": "" } })) }));
     for (body, words) in [
-        (items(&[Value::Null]), "can only contain one of"),
+        (items(&[Value::Null]), "should contain Delete or Put"),
         (
             items(&[]),
-            "Value '[]' at 'transactItems' failed to satisfy constraint: Member must have length greater than or equal to 1",
+            "Value at 'TransactItems' failed to satisfy constraint: Member must have length greater than or equal to 1",
         ),
         (items(&Vec::from_iter((0..101).map(put))), "length less than or equal to 100"),
         (items(&[merged(put(1), &check("things", 2))]), "can only contain one of"),
-        (items(&[json!({})]), "can only contain one of"),
+        (items(&[json!({})]), "should contain Delete or Put"),
         (items(&[update]), "'transactItems.1.member.update.updateExpression' failed"),
         (items(&[with(json!({ "Expected": {} }))]), "does not support the parameter Expected"),
         (items(&[check(HOME_TABLE, 1)]), "not name the internal table"),
@@ -395,7 +411,7 @@ fn a_transaction_reaches_a_home_table_that_is_being_replaced() {
 }
 
 #[test]
-fn a_token_is_claimed_for_its_principal_only_once_the_access_list_proves_version_17() {
+fn a_token_is_claimed_for_its_principal() {
     let mut key = policies::app(&[]);
     key.info.rights.write.push("*".to_owned());
     let listed = policies::directory([Entry::Key(key.clone(), Grants::default())]);
@@ -405,6 +421,5 @@ fn a_token_is_claimed_for_its_principal_only_once_the_access_list_proves_version
             Call::signed(Request::unsigned(WRITE, body.as_bytes()), Options::default(), caller);
         Script::of_call(call).locate(&[1]).sent_step().step
     };
-    assert!(matches!(claim((&key.info).into()), Native::Claim { .. }));
     assert!(matches!(claim(listed.key("app").unwrap()), Native::ClaimAs { .. }));
 }

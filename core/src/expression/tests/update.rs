@@ -281,6 +281,7 @@ fn an_item_that_was_stored_with_32_containers_can_be_updated_but_gets_no_deeper(
     assert_eq!(inside.0["a"], l([nest(31), n(2)]));
     assert_eq!(updated(new().remove(path("a[0][0]")), &old).0["a"], l([l([])]));
     for draft in [
+        new().set("c", nest(32)),
         new().set("b", p("a")),
         new().set(path("b[0]"), p("a[0]")),
         new().set("c", SetValue::list_append(p("a"), l([n(1)]))),
@@ -289,7 +290,7 @@ fn an_item_that_was_stored_with_32_containers_can_be_updated_but_gets_no_deeper(
         let error = apply(draft, Some(&old)).unwrap_err();
         assert_eq!(error, ExpressionError::Item(ItemError::TooDeep));
     }
-    let given = new().set("c", nest(32)).compile().unwrap_err();
+    let given = new().set("c", nest(33)).compile().unwrap_err();
     assert!(
         matches!(given, ExpressionError::BadValue { reason: ItemError::TooDeep, .. }),
         "{given}"

@@ -28,7 +28,7 @@ fn run_as(
 ) -> Outcome {
     let name = if actions[0].1 == OTHER { "second" } else { "first" };
     let (mut coordinator, next) =
-        Coordinator::claiming_as(who, with_token(actions, random), name).unwrap();
+        Coordinator::claiming_as(who, with_token(actions, random), name, 0).unwrap();
     cluster.drive(next, |responses| coordinator.advance(responses, 0))
 }
 
@@ -112,7 +112,8 @@ fn a_token_that_was_used_without_a_principal_binds_all_for_its_ten_minutes() {
 #[test]
 fn a_principals_transaction_has_four_rounds() {
     let request = with_token(REQUESTS[0], 0);
-    let (mut coordinator, next) = Coordinator::claiming_as(Some("ada"), request, "first").unwrap();
+    let (mut coordinator, next) =
+        Coordinator::claiming_as(Some("ada"), request, "first", 0).unwrap();
     let mut rounds = Vec::new();
     Cluster::new().drive(next, |responses| {
         rounds.push(responses.len());

@@ -459,6 +459,7 @@ impl Model for Scenario {
                         self.principals.get(number).copied(),
                         request,
                         "first",
+                        0,
                     ),
                     false => Coordinator::new(request),
                 };

@@ -225,6 +225,7 @@ impl Router {
     pub fn serve_dynamodb(&mut self, config: &DynamoDbConfig) {
         self.http.options = forebay_dynamodb::Options {
             accepts_encryption: config.is_dev,
+            compares_reports: config.is_dev,
             starts_archive: config.starts_archive,
             separates_tables: config.separates_tables,
             is_like_local: config.is_like_local,

@@ -19,7 +19,7 @@ const REQUESTS: [(&str, &str); 21] = [
     ),
     (
         "GetItem",
-        r#"{"TableName":"arn:aws:dynamodb:r:1:table/abc","Key":{KEY},"AttributesToGet":["a"],"ConsistentRead":true}"#,
+        r#"{"TableName":"arn:aws:dynamodb:r:000000000000:table/abc","Key":{KEY},"AttributesToGet":["a"],"ConsistentRead":true}"#,
     ),
     (
         "DeleteItem",

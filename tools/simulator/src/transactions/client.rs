@@ -348,6 +348,7 @@ impl Client {
                 principal.as_deref(),
                 request,
                 &keys::table(writes[0].key).to_string(),
+                0,
             ),
             false => Coordinator::new(request),
         };

@@ -152,11 +152,13 @@ impl Operation for Transaction {
             random,
             timeout_micros: TIMEOUT_MICROS,
         };
+        let reports = 2 * self.report as u8 + u8::from(self.metrics.is_wanted);
         let principal = context.principal.as_ref();
         let (coordinator, next) = Coordinator::claiming_as(
             principal.map(|it| &*it.retry_scope),
             request,
             &self.table_names[0],
+            if context.options.compares_reports { reports } else { 0 },
         )
         .map_err(invalid)?;
         self.machine = Some(Machine::Write(Box::new(coordinator), context.monotonic));
@@ -209,7 +211,10 @@ impl Transaction {
         let address = |(member, table): (&Member, _)| member.address(context, table);
         self.addresses =
             cancellation::unless_invalid(self.members.iter().zip(tables()).map(address))?;
-        let checked = self.attributes.iter().zip(tables()).map(|(it, table)| it.0.check(table));
+        let checked = self.attributes.iter().zip(tables()).map(|(it, table)| match self.is_write {
+            true => it.0.check(table),
+            false => it.0.check_read(context, table),
+        });
         cancellation::unless_invalid(checked).map(drop)
     }
 
@@ -267,7 +272,11 @@ impl Transaction {
         let responses = self.members.iter().zip(&items).map(response);
         let responses = responses.collect::<Result<Vec<_>>>()?;
         self.body.list("Responses", responses, |mut json, out| out.append(&mut json));
-        self.report_units("ReadCapacityUnits", items.iter().map(|(cost, _)| units(cost)).collect());
+        self.report_units(
+            context,
+            "ReadCapacityUnits",
+            items.iter().map(|(cost, _)| units(cost)).collect(),
+        );
         Ok(self.measure(context))
     }
 
@@ -306,9 +315,9 @@ impl Transaction {
         if is_replay {
             self.round.index_units.clear();
             let units = self.members.iter().map(Member::replay_units).enumerate();
-            self.report_units("ReadCapacityUnits", units.collect());
+            self.report_units(context, "ReadCapacityUnits", units.collect());
         } else {
-            self.report_units("WriteCapacityUnits", costs.iter().map(units).collect());
+            self.report_units(context, "WriteCapacityUnits", costs.iter().map(units).collect());
         }
         for (member, (table, _)) in self.members.iter().zip(&self.targets) {
             if let Member::Write(write) = member {
@@ -319,21 +328,26 @@ impl Transaction {
     }
 
     /// Adds up the members' units, given by position, for each table.
-    fn report_units(&mut self, kind: &str, units: Vec<(usize, Units)>) {
+    fn report_units(&mut self, context: &Context, kind: &str, units: Vec<(usize, Units)>) {
         let mut sums = vec![Consumed::default(); self.table_count()];
         for (position, units) in units {
             let Some((table, _)) = self.targets.get(position) else { continue };
             let indexes = self.round.index_units.remove(&(position as u8));
             sums[*table].add(&Consumed::new(units, indexes.unwrap_or_default()));
         }
-        self.report.write_for_transaction(&mut self.body, &self.table_names, &sums, kind);
+        let names = self.given_names(context);
+        self.report.write_for_transaction(&mut self.body, &names, &sums, kind);
+    }
+
+    fn given_names(&self, context: &Context) -> Vec<String> {
+        self.table_names.iter().map(|it| context.as_given(it).to_owned()).collect()
     }
 
     /// Responds, once the sizes of item collections are known.
     fn measure(&mut self, context: &Context) -> Next {
         self.metrics.next(context).unwrap_or_else(|| {
             let mut body = std::mem::replace(&mut self.body, ObjectWriter::new());
-            self.metrics.write_all(&mut body, &self.table_names);
+            self.metrics.write_all(&mut body, &self.given_names(context));
             Next::Done(body.finish())
         })
     }

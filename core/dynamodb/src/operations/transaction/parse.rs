@@ -10,7 +10,7 @@ use super::member::{Member, Size};
 use super::round::Round;
 use crate::auth::Right;
 use crate::error::{Error, Result};
-use crate::json::{ObjectWriter, Params, Raw, decode_item};
+use crate::json::{Constraint, ObjectWriter, Params, Raw, decode_item};
 use crate::operations::Parsed;
 use crate::operations::capacity::Report;
 use crate::operations::clauses::{Clause, Clauses, Containers, Source};
@@ -75,7 +75,6 @@ impl<'a> Element<'a> {
 
     fn compile(self, named: &mut Vec<(Containers, Vec<String>)>) -> Result<Member> {
         let Element { verb, attributes, source, return_old_on_failure, .. } = self;
-        let key = decode_item(attributes.expect("its absence is a violated constraint"))?;
         let Clauses {
             update,
             condition,
@@ -85,6 +84,7 @@ impl<'a> Element<'a> {
             projection_attributes,
             ..
         } = source.compile()?;
+        let key = decode_item(attributes.expect("its absence is a violated constraint"))?;
         named.push((
             containers,
             if verb == Verb::Get { projection_attributes } else { condition_attributes },
@@ -99,6 +99,7 @@ impl<'a> Element<'a> {
             Verb::Delete => Action::Delete,
         };
         let write = WriteRequest::new(action, key);
+        write.check_given_size()?;
         Ok(Member::Write(WriteRequest { condition, return_old_on_failure, ..write }))
     }
 }
@@ -114,8 +115,12 @@ pub(in crate::operations) fn write_items(params: &mut Params<'_>) -> Parsed {
     let report = Report::read(params)?;
     let metrics = CollectionMetrics::read(params)?;
     let token = token(params)?;
-    params.finish()?;
     let items = items.unwrap_or_default();
+    if items.iter().any(Vec::is_empty) {
+        let rule = "TransactWriteRequest should contain Delete or Put or Update or ConditionCheck";
+        params.violates(Constraint::Other, "TransactItems", Some(&""), rule);
+    }
+    params.finish()?;
     if items.iter().any(|elements| elements.len() != 1) {
         return Err(Error::validation(
             "TransactItems can only contain one of Check, Put, Update or Delete",
