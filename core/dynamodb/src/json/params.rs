@@ -110,6 +110,10 @@ impl<'a> Params<'a> {
         found.map(|(_, raw)| *raw).filter(|raw| !raw.is_null())
     }
 
+    pub(crate) fn is_null(&self, name: &str) -> bool {
+        self.members.iter().any(|(key, raw)| key == name && raw.is_null())
+    }
+
     /// Records a violation if the member is absent.
     pub(crate) fn require(&mut self, name: &str) -> &mut Self {
         if self.peek(name).is_none() {

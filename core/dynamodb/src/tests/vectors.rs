@@ -66,6 +66,12 @@ fn a_throttled_search_continues_at_the_leader_with_the_rank_to_beat() {
 }
 
 #[test]
+fn a_null_for_a_required_member_is_of_the_wrong_type() {
+    let script = Script::new("SearchVectors", &json!({ "TopK": null }));
+    assert_eq!(script.error().1, "SerializationException");
+}
+
+#[test]
 fn a_search_never_responds_without_one_of_its_partitions() {
     assert_eq!(
         search().reply(0, error(ErrorCode::NotLeader, "")).reply(1, page(&[1.0], None)).error().0,

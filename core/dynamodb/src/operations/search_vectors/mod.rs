@@ -86,6 +86,13 @@ struct SearchVectors {
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
+    // Unlike other operations, this one does not take null for an absent member.
+    let required = ["TableName", "IndexName", "SearchVector", "TopK"];
+    if let Some(name) = required.into_iter().find(|name| params.is_null(name)) {
+        return Err(Error::serialization(format_args!(
+            "invalid type: null, expected a value for {name}"
+        )));
+    }
     let (table_name, index_name) = (table_name(params)?, index_name(params)?);
     Ok(Box::new(SearchVectors {
         derived_name: index_table_name(&table_name, &index_name),
