@@ -194,7 +194,8 @@ impl Prepared {
         })
     }
 
-    /// None for a SELECT or EXISTS that does not name one item of the table by its key.
+    /// None for a SELECT or EXISTS that does not name one item of the table by its key, and for an EXISTS that has
+    /// only the key.
     pub(super) fn item_action(&self, table: &TableRecord) -> Result<Option<ItemAction>> {
         let Statement { index, verb, condition, returning, .. } = &self.statement;
         let exists = || Node::Exists(Path::attribute(&table.schema.partition.name));
@@ -215,7 +216,7 @@ impl Prepared {
             }
             (Verb::Exists, Some((key, rest))) => {
                 key_of_key(table, &key)?;
-                let rest = rest.ok_or_else(Prepared::invalid_check)?;
+                let Some(rest) = rest else { return Ok(None) };
                 let condition = partiql::compile(exists().and(rest))?;
                 return Ok(Some(ItemAction::Check { key, condition }));
             }

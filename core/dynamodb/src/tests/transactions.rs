@@ -323,6 +323,10 @@ fn statements_fail_with_their_positions() {
         ),
         ([&format!("{select} AND n = 1"), select], "Statements[0]: Select statements within"),
         (["SELECT * FROM things.abc", select], "Statements[0]: Reads on indices"),
+        (
+            [delete, "EXISTS(SELECT * FROM things WHERE pk = 'b' AND sk = 1)"],
+            "Statements[1]: EXISTS() must contain",
+        ),
         ([delete, "EXISTS(SELECT * FROM things)"], "Statements[1]: EXISTS() must contain"),
     ] {
         Script::new("ExecuteTransaction", &statements(&texts)).assert_invalid(words);
