@@ -65,9 +65,9 @@ class Transactions(Case):
     def test_a_token_makes_a_transaction_happen_once(self):
         first, second = self.create(), self.create()
         for token, other in [("one table", first), ("two tables", second)]:
-            items, more = [add(first, token, 1), add(other, f"{token}, too", 1)], {"ClientRequestToken": token}
+            items, more = [add(first, token, 1), add(other, f"{token}, too", 1)], {"ClientRequestToken": token, "ReturnConsumedCapacity": "TOTAL"}
             self.write(*items, **more)
-            consumed = self.write(*items, **more, ReturnConsumedCapacity="TOTAL")["ConsumedCapacity"]
+            consumed = self.write(*items, **more)["ConsumedCapacity"]
             self.assertEqual(sum(entry["ReadCapacityUnits"] for entry in consumed), 4)
             self.assertEqual([it["n"] for it in self.read(get(first, token), get(other, f"{token}, too"))], [{"N": "1"}] * 2)
             items[1] = add(other, f"{token}, too", 2)

@@ -414,7 +414,7 @@ impl Parser<'_, '_> {
             "attribute_not_exists" => {
                 self.path_argument(name, arguments).map(|path| Node::Exists(path).negated())
             }
-            "begins_with" => self.arguments(name, arguments).map(|[a, b]| Node::BeginsWith(a, b)),
+            "begins_with" => self.arguments(name, arguments).map(|[a, b]| self.begins_with(a, b)),
             "contains" => self.arguments(name, arguments).map(|[a, b]| Node::Contains(a, b)),
             "attribute_type" => self
                 .arguments(name, arguments)
@@ -425,6 +425,23 @@ impl Parser<'_, '_> {
             }
         };
         Ok(node.unwrap_or_else(|| Node::Exists(Path::attribute(""))))
+    }
+
+    /// Checks the prefix at once, because DynamoDB reports its type before the faults that follow it.
+    fn begins_with(&mut self, operand: Operand, prefix: Operand) -> Node {
+        if let Operand::Value(value) = &prefix
+            && !matches!(value, Value::S(_) | Value::B(_))
+        {
+            self.defer_operand_type("begins_with", value);
+        }
+        Node::BeginsWith(operand, prefix)
+    }
+
+    fn defer_operand_type(&mut self, function: &str, operand: &Value) {
+        self.defer(format_args!(
+            "Incorrect operand type for operator or function; operator or function: {function}, operand type: {}",
+            operand.type_name()
+        ));
     }
 
     fn defer_not_here(&mut self, function: &str) {
@@ -450,10 +467,7 @@ impl Parser<'_, '_> {
             Operand::Value(Value::S(name)) => self.defer(format_args!(
                 "Invalid attribute type name found; type: {name}, valid types: {{ B,NULL,SS,BOOL,L,BS,N,NS,S,M }}"
             )),
-            Operand::Value(other) => self.defer(format_args!(
-                "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: {}",
-                other.type_name()
-            )),
+            Operand::Value(other) => self.defer_operand_type("attribute_type", &other),
             _ => self.defer("The second operand of attribute_type must be an expression attribute value"),
         }
         None
@@ -469,10 +483,7 @@ impl Parser<'_, '_> {
             Value::Ns(set) => set.len(),
             Value::Bs(set) => set.len(),
             other => {
-                self.defer(format_args!(
-                    "Incorrect operand type for operator or function; operator or function: size, operand type: {}",
-                    other.type_name()
-                ));
+                self.defer_operand_type("size", other);
                 0
             }
         }

@@ -47,7 +47,7 @@ impl<'t> Document<'t> {
         if text.len() >= HAS_ESCAPES as usize {
             return Err(Error::serialization("The JSON is longer than 2 GiB"));
         }
-        let nodes = Vec::with_capacity((text.len() / 6).min(1 << 13));
+        let nodes = Vec::with_capacity((16 + text.len() / 6).min(1 << 13));
         let mut scanner = Scanner { text: text.as_bytes(), at: 0, nodes };
         match scanner.scan() {
             Some(depth) => Ok(Document { text, nodes: scanner.nodes, depth }),

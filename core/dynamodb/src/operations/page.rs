@@ -565,9 +565,12 @@ fn check_select(select: Option<&str>, clauses: &Clauses, has_index: bool) -> Res
     let projection = if clauses.is_legacy { "AttributesToGet" } else { "ProjectionExpression" };
     let message = match (select, clauses.projection.is_some()) {
         (Some("SPECIFIC_ATTRIBUTES"), false) => {
-            "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES".into()
+            let message = "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES";
+            return Err(Error::validation(message).counted());
         }
-        (Some("COUNT"), true) => format!("Cannot specify the {projection} when choosing to get only the Count"),
+        (Some("COUNT"), true) => {
+            format!("Cannot specify the {projection} when choosing to get only the Count")
+        }
         (Some(all @ ("ALL_ATTRIBUTES" | "ALL_PROJECTED_ATTRIBUTES")), true) => {
             format!("Cannot specify the {projection} when choosing to get {all}")
         }

@@ -21,7 +21,7 @@ fn deep(levels: usize) -> Value {
 }
 
 #[test]
-fn only_single_writes_count_a_fault_that_is_no_violated_constraint() {
+fn single_writes_count_each_fault_of_a_request_and_reads_only_some() {
     let bad = json!({ "pk": { "N": "x" } });
     let fault = "The parameter cannot be converted to a numeric value: x";
     let counted = format!("1 validation error detected: {fault}");
@@ -29,6 +29,9 @@ fn only_single_writes_count_a_fault_that_is_no_violated_constraint() {
     assert_eq!(message("DeleteItem", json!({ "Key": bad })), counted);
     let values = json!({ "UpdateExpression": "SET a = :v", "ExpressionAttributeValues": { ":v": bad["pk"] } });
     assert_eq!(message("UpdateItem", values), counted);
+    assert!(
+        message("Scan", json!({ "Select": "SPECIFIC_ATTRIBUTES" })).starts_with("1 validation")
+    );
     // This fault needs the table's schema.
     assert!(message("DeleteItem", json!({ "Key": {} })).starts_with("The provided key"));
 }
@@ -94,6 +97,14 @@ fn a_tables_name_is_checked_last_and_each_framework_lists_its_faults_differently
     assert_eq!(rules("DescribeTable", "𝄞𝄞"), [PATTERN]);
     let both = message("GetItem", json!({ "TableName": "a!", "ReturnConsumedCapacity": "?" }));
     assert_eq!(places(&both), ["returnConsumedCapacity"]);
+}
+
+#[test]
+fn an_expressions_faults_are_reported_from_left_to_right() {
+    let (text, values) = ("begins_with(a, :n) AND b = :undefined", json!({ ":n": { "N": "1" } }));
+    let message =
+        message("Scan", json!({ "FilterExpression": text, "ExpressionAttributeValues": values }));
+    assert!(message.ends_with("begins_with, operand type: N"), "{message}");
 }
 
 #[test]
