@@ -45,7 +45,7 @@ def tables(call):
     table = call("DescribeTable", **TABLE)["Table"]
     call("DescribeTimeToLive", **TABLE)
     call("ListTagsOfResource", ResourceArn=table["TableArn"])
-    policy = '{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "dynamodb:Query", "Resource": "*"}}'
+    policy = '{"Statement": {"Effect": "Allow", "Principal": {"AWS": "000000000000"}, "Action": "dynamodb:Query", "Resource": "*"}}'
     call("PutResourcePolicy", ResourceArn=table["TableArn"], Policy=policy)
     call("GetResourcePolicy", ResourceArn=table["TableArn"])
     call("DeleteResourcePolicy", ResourceArn=table["TableArn"])

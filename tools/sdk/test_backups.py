@@ -4,6 +4,7 @@ import functools
 import json
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support import DEV_FOREBAY, Case, Dev, definition, dev_directory, forebay
@@ -98,6 +99,16 @@ class WithArchive(Case):
         forebay("backup", "delete", "needed", "needed", "--archive", self.archive, "--yes", program=DEV_FOREBAY).check_returncode()
         self.client.get_waiter("table_not_exists").wait(TableName="orphan", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
 
+    def test_of_concurrent_deletions_of_a_backup_one_succeeds(self):
+        self.client.create_table(**definition("contested"))
+        arn = self.back_up("contested")
+        with ThreadPoolExecutor(6) as pool:
+            errors = [it.exception() for it in [pool.submit(self.client.delete_backup, BackupArn=arn) for _ in range(6)]]
+        codes = [error.response["Error"]["Code"] for error in errors if error]
+        self.assertEqual(len(codes), 5)
+        self.assertLessEqual(set(codes), {"BackupInUseException", "BackupNotFoundException"})
+        self.fails("BackupNotFoundException", f"Backup not found: {arn}", self.client.describe_backup, BackupArn=arn)
+
     def test_the_status_of_the_archive_leaves_out_internal_tables(self):
         self.client.create_table(**definition("indexed", **WITH_INDEX))
         self.client.put_item(TableName="indexed", Item=TYPED_ITEM)
@@ -127,9 +138,9 @@ class WithArchive(Case):
         wait_for(lambda: self.recovery("orders")["LatestRestorableDateTime"].timestamp() > written)
 
         restore = functools.partial(self.client.restore_table_to_point_in_time, SourceTableName="orders")
-        self.fails("InvalidRestoreTimeException", "is restorable from", restore, TargetTableName="early", RestoreDateTime=1)
+        self.fails("InvalidRestoreTimeException", "must be within EarliestRestorableDateTime", restore, TargetTableName="early", RestoreDateTime=1)
         self.fails("TableAlreadyExistsException", "orders", restore, TargetTableName="orders", RestoreDateTime=between)
-        self.fails("ValidationException", "Exactly one", restore, TargetTableName="never")
+        self.fails("ValidationException", "Either one of", restore, TargetTableName="never")
         self.fails(
             "TableNotFoundException", "absent", restore, SourceTableName="absent", TargetTableName="never", RestoreDateTime=1
         )

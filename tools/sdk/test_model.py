@@ -83,6 +83,9 @@ def fields(shape, value):
     """The members that a response has. One that the model lacks is a KeyError."""
     if shape.type_name == "structure":
         for name, member in value.items():
+            # DynamoDB returns it too, although its model lacks it.
+            if name == "TableThroughputModeSummary":
+                continue
             yield f"{shape.name}.{name}"
             yield from fields(shape.members[name], member)
     elif shape.type_name in ("list", "map"):

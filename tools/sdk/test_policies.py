@@ -374,7 +374,7 @@ class Policies(Case):
         owner.create_table(**definition("shared", ResourcePolicy=allow))
         becomes(None, guest.get_item, **item)
         first = owner.get_resource_policy(**arn)
-        self.assertEqual(first["Policy"], allow)
+        self.assertEqual(json.loads(first["Policy"]), json.loads(allow))
         self.fails(DENIED, "dynamodb:DeleteResourcePolicy", guest.delete_resource_policy, **arn)
         site.keys("revoke", "guest")
         guest = site.client(site.new_key("guest", "--read", "none"))

@@ -124,6 +124,7 @@ class Streams(Case):
         number = records[0]["dynamodb"]["SequenceNumber"]
         self.assertEqual(self.read(arn, shard, "AT_SEQUENCE_NUMBER", SequenceNumber=number)[0], records)
         self.assertEqual(self.read(arn, shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=number)[0], records[1:])
+        self.assertEqual(self.read(arn, shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber="0" * 20 + "1")[0], records)
         none, latest = self.read(arn, shard, "LATEST")
         table.put_item(Item={"pk": "a", "sk": 3})
         table.update(StreamSpecification={"StreamEnabled": False})

@@ -2,6 +2,7 @@
 
 import functools
 import gzip
+import hashlib
 import json
 import shutil
 import time
@@ -75,8 +76,12 @@ class Transfers(Case):
         self.fails("ValidationException", "allowed_buckets", export, S3Bucket="other")
         self.fails("ValidationException", "`..`", export, S3Prefix="a/../b")
         self.fails("ValidationException", "does not support", export, S3SseAlgorithm="KMS")
-        self.fails("ExportNotFoundException", "no export", self.client.describe_export, ExportArn=begun["ExportArn"].replace("orders", "other"))
+        self.fails("ExportNotFoundException", "Export not found", self.client.describe_export, ExportArn=begun["ExportArn"].replace("orders", "other"))
         manifest = Path(ended(self.dev, begun)["ExportManifest"])
+        summary = json.loads((self.bucket / manifest).read_text())
+        self.assertEqual([summary[it] for it in ["tableId", "s3SseAlgorithm", "s3SseKmsKeyId"]], [present["TableId"], None, None])
+        file = json.loads((self.bucket / summary["manifestFilesS3Key"]).read_text().splitlines()[0])
+        self.assertEqual(file["etag"], hashlib.md5((self.bucket / file["dataFileS3Key"]).read_bytes()).hexdigest())
         first = self.client.list_exports(TableArn=arn, MaxResults=1)
         rest = self.client.list_exports(TableArn=arn, NextToken=first["NextToken"])
         listed = [it["ExportArn"] for it in first["ExportSummaries"] + rest["ExportSummaries"]]

@@ -68,7 +68,12 @@ async fn throttled_backfills_are_shown_and_keep_no_other_waiting() {
     );
     wait_for("measured", || node.metric("forebay_shard_job_stalled_seconds{shard=\"0\"}") > 0);
     wait_for("on the overview", || http::get(node.http(), "/overview").body.contains(">backfill<"));
-    call("DeleteTable", json!({"TableName": "slow"})).unwrap();
+    assert!(
+        call("DeleteTable", json!({"TableName": "slow"})).is_none(),
+        "its index is being created"
+    );
+    let deletion = ["tables", "delete", "slow", "--yes", "--node", &node.native().to_string()];
+    assert!(crate::support::process::forebay(&deletion).status.success());
     wait_for("cancelled", || jobs().is_empty());
     node.stop();
 }

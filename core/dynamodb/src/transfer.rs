@@ -150,6 +150,12 @@ pub struct Transfer {
 }
 
 impl Transfer {
+    /// The `TableId` of its table, once that is known.
+    #[must_use]
+    pub fn table_id(&self) -> Option<String> {
+        crate::operations::table_id(&self.record)
+    }
+
     /// The key below which an export's objects are.
     #[must_use]
     pub fn folder(&self) -> String {

@@ -90,6 +90,12 @@ impl Request {
         Ok(())
     }
 
+    /// The path, without its query.
+    #[must_use]
+    pub fn path(&self) -> &[u8] {
+        self.head.path()
+    }
+
     /// Whether the request has a header of this name.
     #[must_use]
     pub fn has_header(&self, name: &str) -> bool {

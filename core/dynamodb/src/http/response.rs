@@ -60,8 +60,16 @@ impl Response {
     /// The response to a health check of a router that serves.
     #[must_use]
     pub fn healthy() -> Response {
-        let body = b"healthy: forebay\n".to_vec();
-        Response { content_type: "text/plain", ..Response::json(200, body) }
+        Response::plain(200, "healthy: forebay")
+    }
+
+    /// One line of text.
+    #[must_use]
+    pub fn plain(status: u16, line: &str) -> Response {
+        Response {
+            content_type: "text/plain",
+            ..Response::json(status, format!("{line}\n").into_bytes())
+        }
     }
 
     /// What DynamoDB Local responds instead, and its test harnesses wait for.

@@ -17,7 +17,7 @@ use crate::native::NativeReply;
 struct Off {
     table: String,
     index: Option<String>,
-    response: Value,
+    response: Result<Value>,
 }
 
 impl Operation for Off {
@@ -48,27 +48,32 @@ impl Operation for Off {
             let message = format!("Requested resource not found: Index: {name} not found");
             return Err(Error::new(Exception::ResourceNotFound, message));
         }
-        Ok(Next::json(&self.response))
+        self.response.as_ref().map(Next::json).map_err(Error::clone)
     }
 }
 
 pub(super) fn describe_insights(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(insights(params)?))
+}
+
+fn insights(params: &mut Params<'_>) -> Result<Off> {
     let (table, index) = (table_name(params)?, optional_name(params, "IndexName")?);
     params.finish()?;
     let mut response = json!({ "TableName": table, "ContributorInsightsStatus": "DISABLED" });
     index.iter().for_each(|name| response["IndexName"] = json!(name));
-    Ok(Box::new(Off { table, index, response }))
+    Ok(Off { table, index, response: Ok(response) })
 }
 
 pub(super) fn update_insights(params: &mut Params<'_>) -> Parsed {
     const ACTION: &str = "ContributorInsightsAction";
     let action = params.require(ACTION).choice(ACTION, &["ENABLE", "DISABLE"])?;
     params.choice("ContributorInsightsMode", &["ACCESSED_AND_THROTTLED_KEYS", "THROTTLED_KEYS"])?;
-    let described = describe_insights(params)?;
-    match action {
-        Some("DISABLE") => Ok(described),
-        _ => Err(Error::unsupported("Contributor Insights; `forebay admin heat` shows hot keys")),
+    let mut off = insights(params)?;
+    if action != Some("DISABLE") {
+        off.response =
+            Err(Error::unsupported("Contributor Insights; `forebay admin heat` shows hot keys"));
     }
+    Ok(Box::new(off))
 }
 
 pub(super) fn list_insights(params: &mut Params<'_>) -> Parsed {
@@ -80,7 +85,7 @@ pub(super) fn list_insights(params: &mut Params<'_>) -> Parsed {
     params.integer("MaxResults", 0..=100)?;
     params.finish()?;
     match table {
-        Some(table) => Ok(Box::new(Off { table, index: None, response: none() })),
+        Some(table) => Ok(Box::new(Off { table, index: None, response: Ok(none()) })),
         None => Ok(Box::new(Local(|_| none()))),
     }
 }
@@ -88,7 +93,7 @@ pub(super) fn list_insights(params: &mut Params<'_>) -> Parsed {
 pub(super) fn describe_kinesis(params: &mut Params<'_>) -> Parsed {
     let table = only_table_name(params)?;
     let response = json!({ "TableName": table, "KinesisDataStreamDestinations": [] });
-    Ok(Box::new(Off { table, index: None, response }))
+    Ok(Box::new(Off { table, index: None, response: Ok(response) }))
 }
 
 /// As in DynamoDB, these operations see only the global tables of version 2017.11.29.

@@ -8,7 +8,7 @@ use super::table_description::{INDEX_LISTS, Table};
 use super::{Context, Next, Operation, Parsed, archive_call};
 use crate::auth::Right;
 use crate::backup::{BackupAction, BackupDefect, BackupError, BackupFault, BackupInfo};
-use crate::error::{Exception, Result};
+use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{NativeReply, unreadable};
 
@@ -63,13 +63,13 @@ impl Operation for OneBackup {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let creates = matches!(self.action, BackupAction::Create(_));
-        let no_archive = if creates {
-            Exception::ContinuousBackupsUnavailable
-        } else {
-            Exception::BackupNotFound
-        };
         let result = archive_call::result(reply)?;
-        let found = result.map_err(|error| archive_call::exception(error, no_archive))?;
+        let found = result.map_err(|error| match &self.action {
+            BackupAction::Describe(id) | BackupAction::Delete(id) => {
+                archive_call::about_backup(error, &context.backup_arn(&self.table, id))
+            }
+            _ => archive_call::exception(error, Exception::ContinuousBackupsUnavailable),
+        })?;
         let backup = found.backups.first().ok_or_else(unreadable)?;
         let (mut details, source) = to_json(backup, context)?;
         if creates {
@@ -108,7 +108,7 @@ fn to_json(backup: &BackupInfo, context: &Context) -> Result<(Value, Value)> {
     });
     let throughput = &described["ProvisionedThroughput"];
     let mut source = json!({
-        "BillingMode": described["BillingModeSummary"]["BillingMode"],
+        "BillingMode": table.billing_mode(),
         "ItemCount": items,
         "ProvisionedThroughput": {
             "ReadCapacityUnits": throughput["ReadCapacityUnits"],
@@ -186,6 +186,9 @@ pub(super) fn list(params: &mut Params<'_>) -> Parsed {
     let (_, after) = backup_arn(params, "ExclusiveStartBackupArn")?.unwrap_or_default();
     let kind = params.choice("BackupType", &["USER", "SYSTEM", "AWS_BACKUP", "ALL"])?;
     params.finish()?;
+    if lower > upper {
+        return Err(Error::validation("TimeRangeLowerBound must not be after TimeRangeUpperBound"));
+    }
     // All backups are of the type USER. One more than the limit shows whether another page follows.
     let wanted = if matches!(kind, None | Some("USER" | "ALL")) { limit + 1 } else { 0 };
     Ok(Box::new(List {

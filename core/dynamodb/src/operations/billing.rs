@@ -36,7 +36,12 @@ impl Table {
                     (history.decrease_seconds, history.decreases) = (now_seconds, decreases + 1);
                 }
             }
-            (None, _) => {}
+            // Without this time, the table would pass for one that has always been provisioned.
+            (None, Some(_)) => {
+                let created_seconds = self.record.created_unix_millis / 1000;
+                history.on_demand_seconds = history.on_demand_seconds.max(created_seconds);
+            }
+            (None, None) => {}
         }
     }
 
@@ -52,6 +57,10 @@ impl Table {
         if last.is_some_and(|it| it / SECONDS_PER_DAY == today) { history.decreases } else { 0 }
     }
 
+    pub(super) fn billing_mode(&self) -> &'static str {
+        if self.billing() == Capacity::OnDemand { "PAY_PER_REQUEST" } else { "PROVISIONED" }
+    }
+
     /// Adds the billing mode, the throughput and the table class to a `TableDescription`.
     pub(super) fn describe_billing(
         &self,
@@ -62,22 +71,23 @@ impl Table {
         let (billing, history) = (self.billing(), self.settings.history);
         describe_throughput(description, Some(billing));
         self.describe_limits(description, None, status);
-        description["BillingModeSummary"] = match billing {
-            Capacity::OnDemand => json!({
-                "BillingMode": "PAY_PER_REQUEST",
-                "LastUpdateToPayPerRequestDateTime": description["CreationDateTime"],
-            }),
-            _ => json!({ "BillingMode": "PROVISIONED" }),
-        };
-        description["ProvisionedThroughput"]["NumberOfDecreasesToday"] =
-            json!(self.decreases_today(context));
-        for (object, member, seconds) in [
-            ("BillingModeSummary", "LastUpdateToPayPerRequestDateTime", history.on_demand_seconds),
-            ("ProvisionedThroughput", "LastIncreaseDateTime", history.increase_seconds),
-            ("ProvisionedThroughput", "LastDecreaseDateTime", history.decrease_seconds),
+        // A table that was never on demand has no summary.
+        let created =
+            (billing == Capacity::OnDemand).then(|| description["CreationDateTime"].clone());
+        if let Some(time) = self.own_time(history.on_demand_seconds).map(Value::from).or(created) {
+            for name in ["BillingMode", "TableThroughputMode"] {
+                description[format!("{name}Summary")] =
+                    json!({ name: self.billing_mode(), "LastUpdateToPayPerRequestDateTime": time });
+            }
+        }
+        let throughput = &mut description["ProvisionedThroughput"];
+        throughput["NumberOfDecreasesToday"] = json!(self.decreases_today(context));
+        for (member, seconds) in [
+            ("LastIncreaseDateTime", history.increase_seconds),
+            ("LastDecreaseDateTime", history.decrease_seconds),
         ] {
             if let Some(seconds) = self.own_time(seconds) {
-                description[object][member] = json!(seconds);
+                throughput[member] = json!(seconds);
             }
         }
         if self.settings.infrequent_access {

@@ -5,6 +5,7 @@
 use serde_json::{Value, json};
 
 use forebay_core::plural::counted;
+use forebay_core::time::Nanos;
 
 use super::names::table_name;
 use super::table_description::{Table, describe_request};
@@ -17,6 +18,9 @@ use crate::native::NativeReply;
 
 /// DynamoDB's longest recovery period.
 const RECOVERY_DAYS_MAX: u32 = 35;
+/// How often and how many times a request that enables recovery checks whether the table has a restorable time.
+const WINDOW_POLL_NANOS: u64 = 100 * Nanos::PER_MILLI;
+const WINDOW_POLLS_MAX: u32 = 80;
 
 /// `PointInTimeRecoverySpecification`.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +45,8 @@ impl Change for Specification {
 enum Stage {
     AskingArchive,
     Modifying(Box<dyn Operation>),
+    /// With the checks so far.
+    AwaitingWindow(u32),
     Describing,
 }
 
@@ -65,12 +71,15 @@ pub(super) fn update(params: &mut Params<'_>) -> Parsed {
         let is_enabled = given.require(ENABLED).get(ENABLED)?.unwrap_or_default();
         let days = given.integer("RecoveryPeriodInDays", 1..=RECOVERY_DAYS_MAX.into())?;
         given.reject_unread()?;
-        wanted = Some(Specification {
-            is_enabled,
-            days: days.filter(|_| is_enabled).map(|it| it as u32),
-        });
+        wanted = Some(Specification { is_enabled, days: days.map(|it| it as u32) });
     }
-    begin(name, wanted, params)
+    let operation = begin(name, wanted, params)?;
+    if wanted.is_some_and(|it| !it.is_enabled && it.days.is_some()) {
+        return Err(Error::validation(
+            "Invalid Request: Cannot specify RecoveryPeriodInDays when disabling point-in-time recovery.",
+        ));
+    }
+    Ok(operation)
 }
 
 fn begin(name: String, wanted: Option<Specification>, params: &Params<'_>) -> Parsed {
@@ -103,6 +112,11 @@ impl Operation for ContinuousBackups {
 }
 
 impl ContinuousBackups {
+    fn lacks_window(&self) -> bool {
+        self.wanted.is_some_and(|it| it.is_enabled)
+            && self.archive.as_ref().is_some_and(|it| it.window.is_none())
+    }
+
     fn advance(&mut self, context: &Context, reply: &NativeReply) -> Result<Next> {
         match &mut self.stage {
             Stage::AskingArchive => {
@@ -130,9 +144,23 @@ impl ContinuousBackups {
                 }
             }
             Stage::Modifying(modify) => match modify.reply(context, 0, reply)? {
+                Next::Done(_) if self.lacks_window() => {
+                    self.stage = Stage::AwaitingWindow(0);
+                    return self.start(context);
+                }
                 Next::Done(_) => {}
                 next => return Ok(next),
             },
+            // Recovery is enabled, so a failed check is no error.
+            &mut Stage::AwaitingWindow(polls) => {
+                if let Ok(Ok(archive)) = archive_call::result(reply) {
+                    self.archive = Some(archive);
+                    if self.lacks_window() && polls < WINDOW_POLLS_MAX {
+                        self.stage = Stage::AwaitingWindow(polls + 1);
+                        return Ok(Next::StartAfter { nanos: WINDOW_POLL_NANOS });
+                    }
+                }
+            }
             Stage::Describing => {
                 let table = Table::from_reply(reply, &self.name)?;
                 // An older leader drops the period.
@@ -151,10 +179,13 @@ impl ContinuousBackups {
         Ok(describe_request(&self.name))
     }
 
-    fn description(&self, Table { settings, .. }: &Table, context: &Context) -> Value {
+    fn description(&self, table: &Table, context: &Context) -> Value {
+        let settings = &table.settings;
         let status = |is_enabled| if is_enabled { "ENABLED" } else { "DISABLED" };
-        let is_hidden = context.options.starts_archive && settings.history.is_recovery_unrequested;
-        let archive = self.archive.as_ref().filter(|_| settings.is_archived() && !is_hidden);
+        let archive = self
+            .archive
+            .as_ref()
+            .filter(|_| settings.is_archived() && !table.hides_recovery(context));
         let mut recovery = json!({ "PointInTimeRecoveryStatus": status(archive.is_some()) });
         if let Some(archive) = archive {
             let own = settings.recovery_days();
@@ -174,6 +205,13 @@ impl ContinuousBackups {
             "ContinuousBackupsStatus": status(self.archive.is_some()),
             "PointInTimeRecoveryDescription": recovery,
         })
+    }
+}
+
+impl Table {
+    /// Whether `dev` describes the table's recovery as disabled, because no request has enabled it.
+    pub(super) fn hides_recovery(&self, context: &Context) -> bool {
+        context.options.starts_archive && self.settings.history.is_recovery_unrequested
     }
 }
 

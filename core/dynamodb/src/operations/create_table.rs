@@ -19,10 +19,11 @@ use super::encryption::Encryption;
 use super::index_definition::Definitions;
 use super::names::table_name;
 use super::needs::{Asked, Asker, Need};
-use super::resource_policy::{self, ALL_RIGHTS, parse_policy};
+use super::policy_document::parse_policy;
+use super::resource_policy::{self, ALL_RIGHTS};
 use super::table_description::{Table, Totals, configure_request, describe_request};
 use super::table_reader::Settling;
-use super::tags::{add_tags, read_tags};
+use super::tags::{check_tags, read_tags};
 use super::throughput::Requested;
 use super::{Context, Next, Operation, Parsed, vector_definition};
 use crate::auth::{AccessCommand, Resource, Right};
@@ -32,6 +33,10 @@ use crate::native::{self, NativeReply, unreadable};
 
 /// DynamoDB's default quota of read units, and of write units, for one table.
 pub(super) const TABLE_UNITS_MAX: u64 = 40_000;
+
+/// Beyond this, units are invalid rather than above a quota.
+const VALID_UNITS_MAX: u64 = 1_000_000_000_000;
+const MODES: [&str; 2] = ["PROVISIONED", "PAY_PER_REQUEST"];
 
 /// The settings that a request declares.
 #[derive(Clone, Debug, Default)]
@@ -50,8 +55,20 @@ pub(super) struct Declared {
 impl Declared {
     pub(super) fn read(params: &mut Params<'_>) -> Result<Declared> {
         let mut declared = Declared::read_billing(params, "BillingMode", "ProvisionedThroughput")?;
-        let class = params.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
-        declared.infrequent_access = class.map(|class| class != "STANDARD");
+        // The service model lacks this older name of `BillingMode`.
+        declared.mode = declared.mode.or(params.choice("TableThroughputMode", &MODES)?);
+        declared.infrequent_access = match params.text("TableClass")?.as_deref() {
+            None => None,
+            Some("STANDARD") => Some(false),
+            Some("STANDARD_INFREQUENT_ACCESS") => Some(true),
+            Some(_) => {
+                params.check_constraints()?;
+                return Err(Error::validation(
+                    "Invalid table-class parameter provided. Please try again with a valid table-class value: \
+                     [STANDARD, STANDARD_INFREQUENT_ACCESS].",
+                ));
+            }
+        };
         if let Some(mut stream) = params.object("StreamSpecification")? {
             let is_enabled = stream.require("StreamEnabled").get("StreamEnabled")?;
             let name = stream.choice("StreamViewType", &StreamView::ALL.map(StreamView::name))?;
@@ -75,7 +92,7 @@ impl Declared {
     }
 
     fn read_billing(params: &mut Params<'_>, mode: &str, units: &str) -> Result<Declared> {
-        let mode = params.choice(mode, &["PROVISIONED", "PAY_PER_REQUEST"])?;
+        let mode = params.choice(mode, &MODES)?;
         Ok(Declared { mode, throughput: read_throughput(params, units)?, ..Declared::default() })
     }
 
@@ -138,6 +155,12 @@ pub(super) fn read_throughput(
 
 /// The capacity of a table or global index, if it is within the quota.
 pub(super) fn provisioned((read_units, write_units): (u64, u64)) -> Result<Capacity> {
+    for (units, name) in [(read_units, "ReadCapacityUnits"), (write_units, "WriteCapacityUnits")] {
+        if units > VALID_UNITS_MAX {
+            let problem = format!("Given value {units} for {name} is out of bounds");
+            return Err(Error::invalid_parameter(problem));
+        }
+    }
     if read_units.max(write_units) > TABLE_UNITS_MAX {
         let message = format!(
             "Subscriber limit exceeded: A table has at most {TABLE_UNITS_MAX} read and write capacity units"
@@ -204,12 +227,25 @@ pub(super) fn parse_like_local(params: &mut Params<'_>) -> Parsed {
 fn with_policy(params: &mut Params<'_>, allows_unused: bool) -> Parsed {
     let policy = params.text("ResourcePolicy")?.map(|it| it.into_owned());
     let create = read_with(params, allows_unused)?;
-    policy.as_deref().map(parse_policy).transpose()?;
+    policy.as_deref().map(|it| parse_policy(it, false)).transpose()?;
     Ok(Box::new(Create { policy, ..create }))
 }
 
 pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
     read_with(params, false)
+}
+
+/// Validates the body of a CreateTable request, and returns the table's key and settings.
+///
+/// # Errors
+/// The message with which the API would reject the request, or the name of a member that it would ignore.
+pub fn table_from_json(body: &[u8]) -> std::result::Result<(KeySchema, TableSettings), String> {
+    let mut params = Params::of_body(body).map_err(|it| it.message)?;
+    let Create { schema, settings, .. } = read(&mut params).map_err(|it| it.message)?;
+    match params.into_ignored().first() {
+        Some(name) => Err(format!("{name} is no parameter of CreateTable")),
+        None => Ok((schema, settings)),
+    }
 }
 
 fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
@@ -228,21 +264,14 @@ fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
     params.finish()?;
     let definitions = definitions.unwrap_or_default();
     let schema = key_schema(&keys, &definitions)?;
-    if let Some(name) = first_repeated(definitions.iter().map(|(name, _)| name)) {
-        return Err(Error::invalid_parameter(format_args!(
-            "Duplicate AttributeName in AttributeDefinitions: {name}"
-        )));
-    }
-    // An error in the attributes comes before one in the billing mode.
-    if requested.is_empty() && vectors.is_empty() {
-        check_all_used(&definitions, &schema, &[])?;
-    }
+    check_defined_once(&definitions)?;
+    check_tags(&tags)?;
     let capacity = declared.capacity(false)?;
     let mut indexes = requested.indexes(&schema, &definitions, capacity)?;
     for vector in &vectors {
         vector.add_to(&mut indexes, &definitions, capacity)?;
     }
-    if !allows_unused {
+    if !allows_unused || indexes.is_empty() {
         check_all_used(&definitions, &schema, &indexes)?;
     }
     let features =
@@ -259,7 +288,7 @@ fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
     settings.history.has_class = declared.infrequent_access.is_some();
     declared.limits.apply(&mut settings, None, capacity)?;
     requested.apply_limits(&mut settings, capacity)?;
-    add_tags(&mut settings, &tags)?;
+    settings.tags.extend(tags);
     Ok(Create {
         name,
         schema,
@@ -276,6 +305,12 @@ pub(super) fn first_repeated<'n>(
 ) -> Option<&'n String> {
     let mut seen = BTreeSet::new();
     names.into_iter().find(|name| !seen.insert(*name))
+}
+
+pub(super) fn check_defined_once(definitions: &Named) -> Result<()> {
+    first_repeated(definitions.iter().map(|(name, _)| name)).map_or(Ok(()), |name| {
+        Err(Error::invalid_parameter(format_args!("Attribute Name is duplicated: {name}")))
+    })
 }
 
 fn check_all_used(definitions: &Named, table: &KeySchema, indexes: &[Index]) -> Result<()> {

@@ -11,6 +11,7 @@ use super::create_table::{
     Named, first_repeated, global_key_schema, key_schema, provisioned, read_keys, read_throughput,
 };
 use super::names::optional_name;
+use super::table_description::Table;
 use super::throughput::Requested;
 use crate::backup::{ChosenIndex, IndexChoice};
 use crate::error::{Error, Exception, Result};
@@ -39,6 +40,29 @@ pub(super) fn one_index_at_a_time() -> Error {
         Exception::LimitExceeded,
         "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table",
     )
+}
+
+pub(super) fn no_index(name: &str, table: &Table) -> Error {
+    let message =
+        format!("Requested resource not found: Index {name} for table {}", table.record.name);
+    Error::new(Exception::ResourceNotFound, message)
+}
+
+/// Fails if the table has an index of this name.
+pub(super) fn check_unused(name: &str, table: &Table) -> Result<()> {
+    match table.settings.features.index(name) {
+        None => Ok(()),
+        Some(index) if table.is_ready(index) => {
+            Err(Error::validation("Attempting to create an index which already exists"))
+        }
+        Some(_) => Err(Error::new(
+            Exception::ResourceInUse,
+            format!(
+                "Attempt to change a resource which is still in use: Index is being created.  Table: {} Index: {name}",
+                table.record.name
+            ),
+        )),
+    }
 }
 
 /// An index's `Projection`.
@@ -188,6 +212,24 @@ pub(super) fn capacity(
     }
 }
 
+/// UpdateTable has other words than CreateTable for a throughput that does not suit the billing mode.
+fn check_updated_throughput(
+    name: &str,
+    throughput: Option<(u64, u64)>,
+    billing: Capacity,
+) -> Result<()> {
+    Err(Error::invalid_parameter(match (billing == Capacity::OnDemand, throughput) {
+        (true, Some(_)) => format!(
+            "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified for index: {name} when BillingMode is \
+             PAY_PER_REQUEST"
+        ),
+        (false, None) => format!(
+            "Both ReadCapacityUnits and WriteCapacityUnits must be specified for index: {name}"
+        ),
+        _ => return Ok(()),
+    }))
+}
+
 /// `LocalSecondaryIndexes` and `GlobalSecondaryIndexes`, each with its name.
 #[derive(Debug)]
 pub(super) struct Definitions(Vec<(&'static str, Vec<Definition>)>);
@@ -195,16 +237,14 @@ pub(super) struct Definitions(Vec<(&'static str, Vec<Definition>)>);
 impl Definitions {
     pub(super) fn read(params: &mut Params<'_>) -> Result<Definitions> {
         let mut lists = Vec::new();
-        for (name, is_local) in [("LocalSecondaryIndexes", true), ("GlobalSecondaryIndexes", false)]
+        for (name, is_local) in [("GlobalSecondaryIndexes", false), ("LocalSecondaryIndexes", true)]
         {
             let list = params.objects(name, 0..=usize::MAX, |it| Definition::read(it, is_local))?;
             lists.extend(list.map(|list| (name, list)));
         }
+        // DynamoDB reports the global indexes' violated constraints first, and their other faults last.
+        lists.reverse();
         Ok(Definitions(lists))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Adds the indexes' on-demand maxima and warm throughput to a new table's settings.
@@ -311,7 +351,7 @@ impl IndexUpdate {
         Ok(updates)
     }
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         let (IndexUpdate::Create(Definition { name, .. })
         | IndexUpdate::Update { name, .. }
         | IndexUpdate::Delete { name }) = self;
@@ -327,23 +367,13 @@ impl IndexUpdate {
         }
     }
 
-    /// Changes the indexes of a table with this schema and billing mode.
-    pub(super) fn apply(
-        &self,
-        settings: &mut TableSettings,
-        table: &KeySchema,
-        types: &Named,
-        billing: Capacity,
-    ) -> Result<()> {
-        let (name, features) = (self.name(), &mut settings.features);
+    /// Changes the indexes of a table that already has its new billing mode.
+    pub(super) fn apply(&self, table: &mut Table, types: &Named) -> Result<()> {
+        let (name, billing, features) = (self.name(), table.billing(), &table.settings.features);
         let global = features.indexes.iter().position(|it| it.name == name && it.is_global());
         match (self, global) {
-            (IndexUpdate::Create(_), _) if features.index(name).is_some() => {
-                return Err(Error::validation(
-                    "Attempting to create an index which already exists",
-                ));
-            }
             (IndexUpdate::Create(definition), _) => {
+                check_unused(name, table)?;
                 if features.indexes.iter().filter(|it| it.is_global()).count() >= GLOBAL_INDEXES_MAX
                 {
                     let message = format!(
@@ -352,19 +382,43 @@ impl IndexUpdate {
                     );
                     return Err(Error::new(Exception::LimitExceeded, message));
                 }
-                features.indexes.push(definition.index(table, types, billing)?);
+                check_updated_throughput(name, definition.throughput, billing)?;
+                let index = definition.index(&table.record.schema, types, billing)?;
+                table.settings.features.indexes.push(index);
             }
             (IndexUpdate::Update { throughput: None, .. }, Some(_)) => {}
-            (IndexUpdate::Update { throughput, .. }, Some(at)) => {
-                features.indexes[at].declared_capacity =
-                    Some(capacity(name, *throughput, billing)?);
+            (
+                IndexUpdate::Update { throughput: units @ Some((read, write)), limits, .. },
+                Some(at),
+            ) => {
+                check_updated_throughput(name, *units, billing)?;
+                let new = capacity(name, *units, billing)?;
+                let old = table.settings.features.indexes[at].declared_capacity.replace(new);
+                if old == Some(new) && limits.is_empty() {
+                    return Err(same_throughput(&format!("index {name}"), (*read, *write)));
+                }
             }
-            (IndexUpdate::Delete { .. }, Some(at)) => drop(features.indexes.remove(at)),
-            (_, None) => {
-                let message = format!("Requested resource not found: Index: {name} not found");
-                return Err(Error::new(Exception::ResourceNotFound, message));
+            (IndexUpdate::Delete { .. }, Some(at)) => {
+                drop(table.settings.features.indexes.remove(at))
             }
+            (_, None) if features.index(name).is_some_and(|it| it.is_local) => {
+                return Err(Error::invalid_parameter(format_args!(
+                    "Index {name} is a local secondary index, which cannot be updated or deleted"
+                )));
+            }
+            (_, None) => return Err(no_index(name, table)),
         }
-        self.limits().apply(settings, Some(name), billing)
+        self.limits().apply(&mut table.settings, Some(name), billing)
     }
+}
+
+/// The error for an UpdateTable that gives `owner`, the table or an index, the throughput that it has.
+pub(super) fn same_throughput(owner: &str, (read, write): (u64, u64)) -> Error {
+    let kind = owner.split(' ').next().unwrap_or_default();
+    Error::validation(format!(
+        "The provisioned throughput for the {owner} will not change. The requested value equals the current value. \
+         Current ReadCapacityUnits provisioned for the {kind}: {read}. Requested ReadCapacityUnits: {read}. Current \
+         WriteCapacityUnits provisioned for the {kind}: {write}. Requested WriteCapacityUnits: {write}. Refer to the \
+         Amazon DynamoDB Developer Guide for current limits and how to request higher limits."
+    ))
 }

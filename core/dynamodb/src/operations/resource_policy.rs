@@ -1,12 +1,13 @@
 //! PutResourcePolicy, GetResourcePolicy and DeleteResourcePolicy. The system group's leader has the policies.
 
-use forebay_core::message::{AdminRequest, ArchivedAdminReply, ErrorCode, Kind};
+use forebay_core::message::{AdminRequest, ArchivedAdminReply, Kind};
 use forebay_policy::{Action, Effect, Policy};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::needs::{Asked, Asker, Need, Objection};
-use super::tags::finish_with_resource;
+use super::policy_document::{normalized, parse_policy};
+use super::tags::Target;
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::{AccessAnswer, AccessCommand, Resource, Right};
 use crate::error::{Error, Exception, Result, capitalized};
@@ -37,15 +38,10 @@ pub(super) fn send(access: AccessCommand) -> Next {
 
 /// The policy and its revision, after a command about `table`.
 pub(super) fn stored(reply: &NativeReply, table: &str) -> Result<Option<(String, u64)>> {
-    if reply.error_code() == Some(ErrorCode::InvalidRequest) {
-        return Err(Error::validation(
-            "Resource policies require cluster version 17; upgrade the cluster's nodes",
-        ));
-    }
     let (reply, _) = reply.read::<ArchivedAdminReply<'_>>(Kind::AdminReply, String::new)?;
     Err(match serde_json::from_slice(&reply.answer).map_err(|_| unreadable())? {
         Answer::Access(AccessAnswer::ResourcePolicy(policy)) => return Ok(policy),
-        Answer::Access(AccessAnswer::OtherRevision) => not_found(),
+        Answer::Access(AccessAnswer::OtherRevision) => not_found(table),
         Answer::Access(AccessAnswer::NoTable) => Error::new(
             Exception::ResourceNotFound,
             format!("Requested resource not found: Table: {table} not found"),
@@ -58,18 +54,9 @@ pub(super) fn stored(reply: &NativeReply, table: &str) -> Result<Option<(String,
     })
 }
 
-fn not_found() -> Error {
-    Error::new(
-        Exception::PolicyNotFound,
-        "Resource-based policy not found for the provided ResourceArn",
-    )
-}
-
-pub(super) fn parse_policy(text: &str) -> Result<Policy> {
-    let parsed = Policy::parse(text, forebay_policy::Kind::Resource);
-    parsed.map_err(|invalid| {
-        Error::invalid_parameter(format_args!("Invalid policy document: {invalid}"))
-    })
+fn not_found(detail: &str) -> Error {
+    let message = format!("Resource-based policy not found for the provided ResourceArn: {detail}");
+    Error::new(Exception::PolicyNotFound, message)
 }
 
 #[derive(Debug)]
@@ -86,40 +73,58 @@ struct PolicyCall {
     resource: Resource,
     verb: Verb,
     expected: Option<String>,
-    /// Whether the table was found in a cluster that is too old for policies.
-    is_absent: bool,
+    arn: String,
+    /// The policy has another revision than the expected one, and is being read for the error's message.
+    has_conflict: bool,
 }
 
 pub(super) fn get(params: &mut Params<'_>) -> Parsed {
-    let resource = finish(params)?;
-    Ok(Box::new(PolicyCall { resource, verb: Verb::Get, expected: None, is_absent: false }))
+    Ok(Box::new(finish(params, Verb::Get, None)?))
 }
 
 pub(super) fn delete(params: &mut Params<'_>) -> Parsed {
-    let (expected, resource) = (expected(params)?, finish(params)?);
-    Ok(Box::new(PolicyCall { resource, verb: Verb::Delete(None), expected, is_absent: false }))
+    let expected = expected(params)?;
+    Ok(Box::new(finish(params, Verb::Delete(None), expected)?))
 }
 
 pub(super) fn put(params: &mut Params<'_>) -> Parsed {
     let text = params.require("Policy").text("Policy")?.unwrap_or_default().into_owned();
     let is_confirmed = params.get("ConfirmRemoveSelfResourceAccess")?.unwrap_or(false);
-    let (expected, resource) = (expected(params)?, finish(params)?);
-    let policy = Some(parse_policy(&text)?).filter(|_| !is_confirmed);
-    Ok(Box::new(PolicyCall { resource, verb: Verb::Put(text, policy), expected, is_absent: false }))
+    let expected = expected(params)?;
+    let call = finish(params, Verb::Get, expected)?;
+    let policy = Some(parse_policy(&text, call.resource.is_stream)?).filter(|_| !is_confirmed);
+    Ok(Box::new(PolicyCall { verb: Verb::Put(text, policy), ..call }))
 }
 
 fn expected(params: &mut Params<'_>) -> Result<Option<String>> {
     Ok(params.sized_text("ExpectedRevisionId", 1..=255)?.map(|it| it.into_owned()))
 }
 
-fn finish(params: &mut Params<'_>) -> Result<Resource> {
-    let arn = params.peek("ResourceArn").and_then(|it| crate::json::parse::<String>(it).ok());
-    let table =
-        finish_with_resource(params, |path| path.split_once("/stream/").map_or(path, |it| it.0))?;
-    Ok(Resource { table, is_stream: arn.is_some_and(|it| it.contains("/stream/")) })
+fn finish(params: &mut Params<'_>, verb: Verb, expected: Option<String>) -> Result<PolicyCall> {
+    let Target { arn, table, stream } = Target::finish(params, |arn| {
+        let problem = if arn.starts_with("arn:") {
+            "Invalid resource Arn"
+        } else {
+            "ARNs must start with 'arn:'"
+        };
+        Error::invalid_parameter(format_args!("{problem}: {arn}"))
+    })?;
+    let resource = Resource { table, is_stream: stream.is_some() };
+    Ok(PolicyCall { resource, verb, expected, arn, has_conflict: false })
 }
 
 impl PolicyCall {
+    /// The error for a policy that has the revision `found`, or is absent, against the request's expectation.
+    fn unexpected(&self, found: Option<u64>) -> Error {
+        let Some(expected) = &self.expected else { return not_found(&self.arn) };
+        let table = &self.resource.table;
+        let state = found.map_or_else(
+            || format!("table {table} has no associated policy"),
+            |it| format!("the policy associated to target table {table} has revision id {it}"),
+        );
+        not_found(&format!("Requested update for policy with revision id {expected}, but {state}."))
+    }
+
     /// DynamoDB's check that the caller can still change the policy afterwards.
     fn check_own_access(&self, asker: &Asker<'_>, need: &Need<'_>) -> Asked {
         let Verb::Put(_, Some(policy)) = &self.verb else { return Ok(()) };
@@ -176,34 +181,31 @@ impl Operation for PolicyCall {
     }
 
     fn reply(&mut self, _: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let table = &self.resource.table;
-        // Tools read every table's policy, also while the leader still runs a release without policies.
-        if reply.error_code() == Some(ErrorCode::InvalidRequest)
-            && !matches!(self.verb, Verb::Put(..))
-            && !std::mem::replace(&mut self.is_absent, true)
-        {
-            return Ok(super::table_description::describe_request(table));
-        }
-        let policy = match self.is_absent {
-            true => super::table_description::Table::from_reply(reply, table).map(|_| None)?,
-            false => stored(reply, table)?,
+        let policy = match stored(reply, &self.resource.table) {
+            Err(error) if error.exception == Exception::PolicyNotFound && !self.has_conflict => {
+                self.has_conflict = true;
+                return Ok(send(AccessCommand::GetResourcePolicy(self.resource.clone())));
+            }
+            policy => policy?,
         };
-        let is_expected =
-            |revision: u64| self.expected.as_ref().is_none_or(|it| *it == revision.to_string());
+        let revision = policy.as_ref().map(|it| it.1);
+        let found = revision.map_or("NO_POLICY".to_owned(), |it| it.to_string());
+        let is_expected = self.expected.as_ref().is_none_or(|it| *it == found);
         Ok(Next::json(&match (&self.verb, policy) {
+            _ if self.has_conflict => return Err(self.unexpected(revision)),
             (Verb::Get, Some((text, revision))) => {
-                json!({ "Policy": text, "RevisionId": revision.to_string() })
+                json!({ "Policy": normalized(text), "RevisionId": revision.to_string() })
             }
             (Verb::Put(..), Some((_, revision))) | (&Verb::Delete(Some(revision)), _) => {
                 json!({ "RevisionId": revision.to_string() })
             }
-            (Verb::Delete(None), Some((_, revision_id))) if is_expected(revision_id) => {
+            (Verb::Delete(None), Some((_, revision_id))) if is_expected => {
                 self.verb = Verb::Delete(Some(revision_id));
                 let resource = self.resource.clone();
                 return Ok(send(AccessCommand::DeleteResourcePolicy { resource, revision_id }));
             }
-            (Verb::Delete(None), None) if self.expected.is_none() => json!({}),
-            _ => return Err(not_found()),
+            (Verb::Delete(None), None) if is_expected => json!({}),
+            _ => return Err(self.unexpected(revision)),
         }))
     }
 }

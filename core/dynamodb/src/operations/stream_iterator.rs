@@ -57,28 +57,31 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let timestamp_millis = params.unix_millis("Timestamp")?;
     let returns_expired = params.get("ReturnLastExpired")?.unwrap_or(false);
     params.finish()?;
-    if timestamp_millis.is_some() != (kind == Some("AT_TIMESTAMP")) {
-        return Err(Error::validation(
-            "Must specify a Timestamp for the iterator type AT_TIMESTAMP, and none for the others",
-        ));
-    }
-    let start = match (kind, time_micros) {
-        (Some("TRIM_HORIZON"), None) if returns_expired => Start::AfterExpired,
-        (Some("TRIM_HORIZON"), None) => Start::TrimHorizon,
-        (_, None) if let Some(millis) = timestamp_millis => {
-            Start::AtTimestamp(millis.saturating_mul(1000))
+    let shard_id = shard_id.expect("it is required");
+    let invalid = |problem| Err(Error::invalid_parameter(problem));
+    let start = match (kind.unwrap_or_default(), time_micros, timestamp_millis) {
+        ("AT_TIMESTAMP", _, None | Some(0)) => {
+            return invalid(
+                "Valid timestamp must be provided when the iterator type is AT_TIMESTAMP",
+            );
         }
-        (Some("LATEST"), None) => Start::Latest,
-        (Some("AT_SEQUENCE_NUMBER"), Some(time)) => Start::At(time),
-        (Some("AFTER_SEQUENCE_NUMBER"), Some(time)) => Start::After(time),
-        _ => {
+        ("AT_TIMESTAMP", None, Some(millis)) => Start::AtTimestamp(millis.saturating_mul(1000)),
+        ("AT_TIMESTAMP", Some(_), _) | ("TRIM_HORIZON" | "LATEST", Some(_), None) => {
+            return invalid("SequenceNumber should not be passed for this iterator type");
+        }
+        (_, _, Some(_)) => return invalid("Timestamp should not be passed for this iterator type"),
+        ("TRIM_HORIZON", ..) if returns_expired => Start::AfterExpired,
+        ("TRIM_HORIZON", ..) => Start::TrimHorizon,
+        ("LATEST", ..) => Start::Latest,
+        (_, Some(time), _) if time < shard_id.opened_micros => Start::At(shard_id.opened_micros),
+        ("AT_SEQUENCE_NUMBER", Some(time), _) => Start::At(time),
+        (_, Some(time), _) => Start::After(time),
+        (_, None, _) => {
             return Err(Error::validation(
-                "Must specify a SequenceNumber for the iterator types AT_SEQUENCE_NUMBER and \
-                 AFTER_SEQUENCE_NUMBER, and none for the others",
+                "Must specify a SequenceNumber for the iterator types AT_SEQUENCE_NUMBER and AFTER_SEQUENCE_NUMBER",
             ));
         }
     };
-    let shard_id = shard_id.expect("it is required");
     Ok(Box::new(GetShardIterator {
         search: StreamSearch::new(name),
         shard_id,
@@ -177,7 +180,13 @@ impl Operation for GetShardIterator {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let Some((table, stream)) = &self.search.found else {
-            return self.search.reply(context, reply);
+            return self.search.reply(context, reply).map_err(|error| match error.exception {
+                Exception::ResourceNotFound => Error::new(
+                    error.exception,
+                    "Requested resource not found: Stream does not exist",
+                ),
+                _ => error,
+            });
         };
         let rows = Rows::read(context, reply, &self.search.name.table)?;
         let shard = match self.shard {
@@ -219,7 +228,9 @@ impl Operation for GetShardIterator {
                     >= context.now_micros.max(self.search.clock.now_micros(context))
                         + 1_000_000 =>
             {
-                return Err(Error::validation("Invalid Timestamp: it is in the future"));
+                return Err(Error::invalid_parameter(
+                    "Timestamp parameter cannot be greater than the current timestamp",
+                ));
             }
             Start::AtTimestamp(time) if time <= horizon_micros => None,
             Start::At(time) | Start::After(time) => {

@@ -38,6 +38,11 @@ struct ListStreams {
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let only_table = params.text("TableName")?;
+    if only_table.as_ref().is_some_and(|it| it.starts_with("arn:")) {
+        return Err(Error::validation(
+            "TableName must be at least 3 characters long and at most 255 characters long",
+        ));
+    }
     let only_table = only_table.map(|name| checked_table_name(params, "TableName", &name));
     let limit = params.integer("Limit", 1..=STREAMS_MAX)?.unwrap_or(STREAMS_MAX) as usize;
     let start_after = StreamName::read(params, "ExclusiveStartStreamArn")?;

@@ -78,7 +78,7 @@ pub(super) fn sequence_number(time_micros: u64) -> String {
 /// Reads an optional `SequenceNumber`, and returns its timestamp.
 pub(super) fn read_sequence_number(params: &mut Params<'_>) -> Result<Option<u64>> {
     let Some(text) = params.sized_text("SequenceNumber", 21..=40)? else { return Ok(None) };
-    let time = text.parse::<u128>().ok().and_then(|number| number.checked_sub(SEQUENCE_BASE));
+    let time = text.parse::<u128>().ok().map(|number| number.saturating_sub(SEQUENCE_BASE));
     let time = time.and_then(|time| u64::try_from(time).ok());
     time.map(Some).ok_or_else(|| invalid(params, "SequenceNumber"))
 }

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::create_table::TABLE_UNITS_MAX;
 use super::names::{optional_table_name, table_name};
-use super::table_description::{Table, describe_request, naming_table};
+use super::table_description::{INDEX_LISTS, Table, describe_request, naming_table};
 use super::table_reader::TableReader;
 use super::{Context, Next, Operation, Parsed};
-use crate::error::{Error, Result};
+use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{NativeReply, NativeRequest};
 
@@ -177,11 +177,18 @@ impl Operation for Delete {
                 ControlFlow::Continue(next) => return Ok(next),
                 ControlFlow::Break(table) => table,
             };
-            let settings = &self.table.insert(table).settings;
-            if settings.deletion_protection && !settings.is_restoring() {
+            let table = self.table.insert(table);
+            if table.settings.deletion_protection && !table.settings.is_restoring() {
                 return Err(Error::validation(
                     "Resource cannot be deleted as it is currently protected against deletion. Disable deletion \
                      protection first.",
+                ));
+            }
+            if table.is_backfilling() && !context.options.is_like_local {
+                return Err(Error::new(
+                    Exception::ResourceInUse,
+                    "Attempt to change a resource which is still in use: Cannot delete table while indexes are \
+                     being created, updated, or deleted.",
                 ));
             }
             return Ok(Next::send(NativeRequest::new(&DeleteTableRequest { name })));
@@ -200,6 +207,10 @@ impl Operation for Delete {
             return Ok(Next::StartAfter { nanos: DELETE_POLL_NANOS });
         }
         table.record.status = TableStatus::Deleting;
-        Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })))
+        let mut description = table.to_json(context);
+        let omitted = ["KeySchema", "AttributeDefinitions", "CreationDateTime"];
+        let members = description.as_object_mut().expect("a description is an object");
+        members.retain(|name, _| !omitted.iter().chain(&INDEX_LISTS).any(|it| it == name));
+        Ok(Next::json(&json!({ "TableDescription": description })))
     }
 }

@@ -74,6 +74,11 @@ pub(super) fn naming_table(error: Error, name: &str) -> Error {
     }
 }
 
+/// The `TableId` of the table in an item with its record.
+pub(crate) fn table_id(item: &[u8]) -> Option<String> {
+    Table::from_item(item).ok().map(|it| it.id())
+}
+
 fn key_schema_json(schema: &IndexSchema) -> Value {
     let element =
         |(key, role): (&KeyAttribute, &str)| json!({ "AttributeName": key.name, "KeyType": role });
@@ -142,17 +147,26 @@ impl Table {
         }
     }
 
-    /// Each key attribute of the table and its indexes, once.
+    /// Whether an index that was added to the existing table is not ready yet.
+    pub(super) fn is_backfilling(&self) -> bool {
+        let indexes = &self.settings.features.indexes;
+        self.record.status == TableStatus::Active
+            && !self.is_new()
+            && !indexes.iter().all(|it| self.is_ready(it))
+    }
+
+    fn id(&self) -> String {
+        let id = format!("{:016x}{:016x}", self.record.id.0, self.record.created_unix_millis);
+        [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")
+    }
+
+    /// Each key attribute of the table and its indexes, once, in the order of their names.
     fn attribute_definitions(&self) -> Value {
         let indexes = self.settings.features.indexes.iter();
-        let mut keys = Vec::<&KeyAttribute>::new();
-        for key in self.record.schema.keys().chain(indexes.flat_map(|index| index.schema.keys())) {
-            if !keys.contains(&key) {
-                keys.push(key);
-            }
-        }
+        let keys = self.record.schema.keys().chain(indexes.flat_map(|index| index.schema.keys()));
+        let keys = BTreeMap::from_iter(keys.map(|key| (&key.name, key)));
         let definition = |key: &KeyAttribute| json!({ "AttributeName": key.name, "AttributeType": key.key_type.name() });
-        keys.into_iter().map(definition).collect()
+        keys.into_values().map(definition).collect()
     }
 
     fn index_json(&self, index: &Index, context: &Context) -> Value {
@@ -220,14 +234,13 @@ impl Table {
     /// The `TableDescription`.
     pub(super) fn to_json(&self, context: &Context) -> Value {
         let Table { record, settings, totals, .. } = self;
-        let id = format!("{:016x}{:016x}", record.id.0, record.created_unix_millis);
         let mut description = json!({
             "AttributeDefinitions": self.attribute_definitions(),
             "CreationDateTime": record.created_unix_millis as f64 / 1e3,
             "DeletionProtectionEnabled": settings.deletion_protection,
             "KeySchema": key_schema_json(&record.schema.clone().into()),
             "TableArn": self.arn(context),
-            "TableId": ([&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")),
+            "TableId": self.id(),
             "TableName": record.name,
             "TableStatus": self.status(),
         });

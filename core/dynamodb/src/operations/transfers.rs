@@ -9,10 +9,9 @@ use serde_json::{Value, json};
 use super::create_table::{self, Create};
 use super::names::{checked_table_name, name_in_arn};
 use super::needs::{Asked, Asker, Need};
-use super::table_description::Table;
 use super::{Context, Next, Operation, Parsed, archive_call};
-use crate::backup::{BackupAction, BackupFault};
-use crate::error::{Error, Exception, Result};
+use crate::backup::{BackupAction, BackupError, BackupFault};
+use crate::error::{Error, Exception, Result, capitalized};
 use crate::json::{Params, parse};
 use crate::native::{NativeReply, unreadable};
 use crate::transfer::Direction::{self, Export, Import};
@@ -43,7 +42,7 @@ pub(super) fn export(params: &mut Params<'_>) -> Parsed {
     let mut unix_millis = params.unix_millis("ExportTime")?;
     let (bucket, prefix) = location(params, "S3Prefix")?;
     params.sized_text("ClientToken", 1..=1024)?;
-    let format = params.choice("ExportFormat", &["DYNAMODB_JSON", "ION"])?;
+    let format = params.choice("ExportFormat", &["ION", "DYNAMODB_JSON"])?;
     let kind = params.choice("ExportType", &["FULL_EXPORT", "INCREMENTAL_EXPORT"])?;
     let encryption = params.choice("S3SseAlgorithm", &["AES256", "KMS"])?;
     let period = params.object(INCREMENT)?.map(|mut it| read_increment(&mut it)).transpose()?;
@@ -228,7 +227,8 @@ impl Operation for TransferCall {
             (Err(error), TransferAction::List { .. }) if error.fault == BackupFault::NoArchive => {
                 Vec::new()
             }
-            (Err(error), _) => {
+            (Err(mut error), _) => {
+                error.message = self.message(&error, context);
                 let own = self.exception(error.fault);
                 let usual = archive_call::exception(error, Exception::Validation);
                 return Err(Error { exception: own.unwrap_or(usual.exception), ..usual });
@@ -263,6 +263,25 @@ impl TransferCall {
         if self.direction == Export { export } else { import }
     }
 
+    /// DynamoDB's sentence, where it has one.
+    fn message(&self, error: &BackupError, context: &Context) -> String {
+        match (error.fault, &self.action) {
+            (BackupFault::NoBackup | BackupFault::NoArchive, TransferAction::Describe(id)) => {
+                let arn =
+                    format!("{}/{}/{id}", context.table_arn(&self.table), self.direction.name());
+                self.either(
+                    format!("Export not found: Export not found: {arn}"),
+                    format!("Import not found: Import with arn: {arn} doesn't exist"),
+                )
+            }
+            (BackupFault::InvalidTime, _) => {
+                format!("Export Time is invalid. {}", capitalized(&error.message))
+            }
+            (BackupFault::TableExists, _) => format!("Table already exists: {}", self.table),
+            _ => error.message.clone(),
+        }
+    }
+
     /// None if it is the same as for a backup.
     fn exception(&self, fault: BackupFault) -> Option<Exception> {
         Some(match fault {
@@ -295,7 +314,7 @@ impl TransferCall {
         let arn = format!("{table_arn}/{}/{id}", self.direction.name());
         let common = json!({
             "TableArn": table_arn,
-            "TableId": Table::from_item(&transfer.record).ok().map(|it| it.to_json(context)["TableId"].take()),
+            "TableId": transfer.table_id(),
             "StartTime": seconds(transfer.begun_unix_millis),
             "EndTime": ended_unix_millis.map(seconds),
             "FailureCode": code,

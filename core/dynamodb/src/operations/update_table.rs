@@ -7,11 +7,11 @@ use forebay_core::admission::Capacity;
 use forebay_core::message::{ConfigureTarget, ErrorCode};
 use serde_json::{Value, json};
 
-use super::create_table::{Declared, Named, read_named};
-use super::index_definition::{self, IndexUpdate};
+use super::create_table::{Declared, Named, check_defined_once, read_named};
+use super::index_definition::{self, IndexUpdate, same_throughput};
 use super::names::table_name;
 use super::needs::{Asked, Asker, Need};
-use super::table_description::{Table, configure_request, describe_request};
+use super::table_description::{INDEX_LISTS, Table, configure_request, describe_request};
 use super::table_reader::{Settling, TableReader};
 use super::vector_definition::{self, VectorUpdate};
 use super::{Context, Next, Operation, Parsed};
@@ -42,6 +42,16 @@ pub(super) trait Change: Debug + Send + 'static {
 
     fn response(&self) -> Value {
         json!({})
+    }
+
+    /// The index that the change creates.
+    fn new_index(&self) -> Option<&str> {
+        None
+    }
+
+    /// The error to report instead of the usual one for a table that does not exist.
+    fn missing(&self, usual: Error) -> Error {
+        usual
     }
 }
 
@@ -97,16 +107,27 @@ impl<C: Change> Modify<C> {
             return Next::json(&self.change.response());
         }
         self.stage = Stage::Counting;
-        described(context, self.reader.count(table))
+        let counted = self.reader.count(table);
+        self.described(context, counted)
     }
-}
 
-fn described(context: &Context, counted: ControlFlow<Table, Next>) -> Next {
-    match counted {
-        ControlFlow::Continue(next) => next,
-        ControlFlow::Break(table) => {
-            Next::json(&json!({ "TableDescription": table.to_json(context) }))
+    fn described(&self, context: &Context, counted: ControlFlow<Table, Next>) -> Next {
+        let mut description = match counted {
+            ControlFlow::Continue(next) => return next,
+            ControlFlow::Break(table) => table.to_json(context),
+        };
+        // As in DynamoDB, the response shows a new index's first state, however far a small table has come since.
+        if let Some(name) = self.change.new_index() {
+            description["TableStatus"] = json!("UPDATING");
+            let members = description.as_object_mut().into_iter().flatten();
+            let lists = members.filter(|(member, _)| INDEX_LISTS.contains(&member.as_str()));
+            let indexes = lists.filter_map(|(_, list)| list.as_array_mut()).flatten();
+            for index in indexes.filter(|it| it["IndexName"] == name) {
+                (index["IndexStatus"], index["Backfilling"]) = (json!("CREATING"), json!(false));
+                (index["ItemCount"], index["IndexSizeBytes"]) = (json!(0), json!(0));
+            }
         }
+        Next::json(&json!({ "TableDescription": description }))
     }
 }
 
@@ -125,7 +146,12 @@ impl<C: Change> Operation for Modify<C> {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         match &mut self.stage {
-            Stage::Reading => self.store(context, Table::from_reply(reply, &self.name)?),
+            Stage::Reading => match Table::from_reply(reply, &self.name) {
+                Err(error) if error.exception == Exception::ResourceNotFound => {
+                    Err(self.change.missing(error))
+                }
+                table => self.store(context, table?),
+            },
             Stage::Storing { .. } if reply.error_code() == Some(ErrorCode::ConditionFailed) => {
                 self.conflicts += 1;
                 self.stage = Stage::Reading;
@@ -155,7 +181,10 @@ impl<C: Change> Operation for Modify<C> {
                 let table = settling.table();
                 Ok(self.finish(context, table))
             }
-            Stage::Counting => Ok(described(context, self.reader.reply(reply, &self.name)?)),
+            Stage::Counting => {
+                let counted = self.reader.reply(reply, &self.name)?;
+                Ok(self.described(context, counted))
+            }
         }
     }
 }
@@ -180,6 +209,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let vector = VectorUpdate::read(params)?;
     let indexes = IndexUpdate::read_all(params)?;
     declared.stream_view()?;
+    check_defined_once(&attribute_types)?;
     if !declared.has_billing()
         && !declared.has_stream()
         && indexes.is_empty()
@@ -199,24 +229,22 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 impl Update {
     fn apply_to_indexes(&self, table: &mut Table, was_on_demand: bool) -> Result<()> {
         let billing = table.billing();
-        let (settings, schema) = (&mut table.settings, &table.record.schema);
         for update in &self.indexes {
-            update.apply(settings, schema, &self.attribute_types, billing)?;
+            update.apply(table, &self.attribute_types)?;
         }
         if let Some(update) = &self.vector {
             // Attributes that the table has defined need no second definition.
-            let keys = schema
-                .keys()
-                .chain(settings.features.indexes.iter().flat_map(|it| it.schema.keys()));
+            let indexes = table.settings.features.indexes.iter();
+            let keys = table.record.schema.keys().chain(indexes.flat_map(|it| it.schema.keys()));
             let mut types = self.attribute_types.clone();
             types.extend(keys.map(|key| (key.name.clone(), key.key_type.name())));
-            update.apply(&mut settings.features.indexes, &types, billing)?;
+            update.apply(table, &types)?;
         }
         if was_on_demand == (billing == Capacity::OnDemand) {
             return Ok(());
         }
         // Global indexes follow their table's billing mode, and a provisioned one needs its own throughput.
-        for index in settings.features.indexes.iter_mut().filter(|index| !index.is_local) {
+        for index in table.settings.features.indexes.iter_mut().filter(|index| !index.is_local) {
             if index.is_vector() {
                 vector_definition::check_billing(billing)?;
             } else if !was_on_demand
@@ -246,6 +274,13 @@ impl Update {
 impl Change for Update {
     const IS_DESCRIBED: bool = true;
 
+    fn new_index(&self) -> Option<&str> {
+        if let Some(VectorUpdate::Create(new)) = &self.vector {
+            return Some(&new.name);
+        }
+        self.indexes.iter().find(|it| matches!(it, IndexUpdate::Create(_))).map(IndexUpdate::name)
+    }
+
     fn kms_key(&self, context: &Context) -> Result<Option<String>> {
         self.declared.encryption.as_ref().map(|it| it.key_arn(context)).transpose()
     }
@@ -259,13 +294,7 @@ impl Change for Update {
                 && self.indexes.is_empty()
                 && declared.limits.is_empty()
             {
-                return Err(Error::validation(format!(
-                    "The provisioned throughput for the table will not change. The requested value equals the current \
-                     value. Current ReadCapacityUnits provisioned for the table: {read_units}. Requested \
-                     ReadCapacityUnits: {read_units}. Current WriteCapacityUnits provisioned for the table: \
-                     {write_units}. Requested WriteCapacityUnits: {write_units}. Refer to the Amazon DynamoDB Developer \
-                     Guide for current limits and how to request higher limits."
-                )));
+                return Err(same_throughput("table", (read_units, write_units)));
             }
             table.settings.declared_capacity = Some(capacity);
         }

@@ -7,8 +7,11 @@ use forebay_core::vector::{DIMENSIONS_MAX, Distance, VECTOR_INDEXES_MAX, VectorS
 use serde_json::{Value, json};
 
 use super::create_table::Named;
-use super::index_definition::{RequestedProjection, index_name, one_index_at_a_time};
-use crate::error::{Error, Exception, Result};
+use super::index_definition::{
+    RequestedProjection, check_unused, index_name, no_index, one_index_at_a_time,
+};
+use super::table_description::Table;
+use crate::error::{Error, Result};
 use crate::json::Params;
 
 /// One vector index of a request, before it is checked against its table.
@@ -158,26 +161,18 @@ impl VectorUpdate {
         if updates.len() > 1 { Err(one_index_at_a_time()) } else { Ok(updates.pop()) }
     }
 
-    pub(super) fn apply(
-        &self,
-        indexes: &mut Vec<Index>,
-        types: &Named,
-        billing: Capacity,
-    ) -> Result<()> {
+    pub(super) fn apply(&self, table: &mut Table, types: &Named) -> Result<()> {
         match self {
-            VectorUpdate::Create(new) if indexes.iter().any(|it| it.name == new.name) => {
-                return Err(Error::validation(
-                    "Attempting to create an index which already exists",
-                ));
+            VectorUpdate::Create(new) => {
+                check_unused(&new.name, table)?;
+                let billing = table.billing();
+                new.add_to(&mut table.settings.features.indexes, types, billing)?;
             }
-            VectorUpdate::Create(new) => new.add_to(indexes, types, billing)?,
             VectorUpdate::Delete(name) => {
-                let Some(at) = indexes.iter().position(|it| it.name == *name && it.is_vector())
-                else {
-                    let message = format!("Requested resource not found: Index: {name} not found");
-                    return Err(Error::new(Exception::ResourceNotFound, message));
-                };
-                indexes.remove(at);
+                let mut indexes = table.settings.features.indexes.iter();
+                let at = indexes.position(|it| it.name == *name && it.is_vector());
+                let at = at.ok_or_else(|| no_index(name, table))?;
+                table.settings.features.indexes.remove(at);
             }
         }
         Ok(())

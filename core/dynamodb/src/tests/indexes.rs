@@ -34,12 +34,12 @@ pub(super) fn index(is_local: bool) -> Index {
 }
 
 /// The settings as the system group has them just after a change from no features.
-fn pending(mut settings: TableSettings) -> TableSettings {
+pub(super) fn pending(mut settings: TableSettings) -> TableSettings {
     settings.feature_state.follow(&Features::default(), &settings.features, CREATED_MICROS);
     settings
 }
 
-fn ready(mut settings: TableSettings) -> TableSettings {
+pub(super) fn ready(mut settings: TableSettings) -> TableSettings {
     let state = &mut settings.feature_state;
     state.applied = state.revision;
     state.indexes.values_mut().for_each(|index| index.progress.backfilled = index.backfill);
@@ -67,7 +67,7 @@ fn definition(key_names: &[&str]) -> Value {
 }
 
 fn types() -> Value {
-    let types = [("pk", "S"), ("sk", "N"), ("team", "S"), ("age", "N")];
+    let types = [("age", "N"), ("pk", "S"), ("sk", "N"), ("team", "S")];
     types.map(|(name, letter)| json!({ "AttributeName": name, "AttributeType": letter })).into()
 }
 
@@ -82,7 +82,7 @@ pub(super) fn create(more: &Value) -> Script {
     Script::new("CreateTable", &merged(valid, more))
 }
 
-fn units(count: u64) -> Value {
+pub(super) fn units(count: u64) -> Value {
     json!({ "ReadCapacityUnits": count, "WriteCapacityUnits": count })
 }
 
@@ -183,14 +183,17 @@ fn update_table_adds_an_index_without_waiting_for_its_backfill_and_deletes_it() 
     script.reply(0, settings(&new)).reply(0, totals(3, 30, None, None));
     let table = &script.response().1["TableDescription"];
     let added = &table["GlobalSecondaryIndexes"][0];
-    assert_eq!([&table["TableStatus"], &added["IndexStatus"]], ["ACTIVE", "CREATING"]);
-    assert_eq!(added["Backfilling"], true);
-    change("UpdateTable", &new, &create).assert_invalid("already exists");
+    assert_eq!([&table["TableStatus"], &added["IndexStatus"]], ["UPDATING", "CREATING"]);
+    assert_eq!(added["Backfilling"], false);
+    assert_eq!(change("UpdateTable", &new, &create).error().1, "ResourceInUseException");
+    change("UpdateTable", &ready(new.clone()), &create).assert_invalid("already exists");
+    let mut deletion = change("DeleteTable", &new, &json!({}));
+    assert_eq!(deletion.reply(0, totals(3, 30, None, None)).error().1, "ResourceInUseException");
     let delete =
         json!({ "GlobalSecondaryIndexUpdates": [{ "Delete": { "IndexName": "by-age" } }] });
     assert_eq!(stored(&change("UpdateTable", &new, &delete)).features, Features::default());
     let of_local = change("UpdateTable", &with_index(index(true)), &delete);
-    assert_eq!(of_local.error().1, "ResourceNotFoundException");
+    of_local.assert_invalid("is a local secondary index");
 }
 
 #[test]

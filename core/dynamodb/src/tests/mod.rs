@@ -8,6 +8,7 @@ mod indexed_writes;
 mod indexes;
 mod item_rules;
 mod local_reads;
+mod management;
 mod partiql;
 mod policies;
 mod policy_tags;

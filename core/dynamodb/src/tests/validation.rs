@@ -238,7 +238,7 @@ fn create_table_names_what_is_wrong_or_missing() {
         ),
         (
             json!({ "AttributeDefinitions": vec![&valid["AttributeDefinitions"][0]; 2] }),
-            "Duplicate AttributeName",
+            "Attribute Name is duplicated",
         ),
         (json!({ "ResourcePolicy": "{}" }), "Invalid policy document: line 1, column 1"),
         (json!({ "WarmThroughput": { "WriteUnitsPerSecond": 3999 } }), "The minimum is 4000"),
@@ -262,7 +262,7 @@ fn create_table_names_what_is_wrong_or_missing() {
         ),
         (
             json!({ "Tags": (0..51).map(|n| json!({ "Key": n.to_string(), "Value": "" })).collect::<Value>() }),
-            "at most 50 tags",
+            "Number of Tags exceed",
         ),
     ] {
         Script::new("CreateTable", &merged(valid.clone(), &more)).assert_invalid(words);

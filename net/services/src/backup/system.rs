@@ -59,7 +59,10 @@ fn of_call(error: &CallError) -> BackupError {
         Some(ErrorCode::DiskFull) => BackupFault::DiskFull,
         _ => BackupFault::Unavailable,
     };
-    BackupError::new(fault, error.to_string())
+    // These two are about the request, so the address of the node that has rejected it tells its sender nothing.
+    let is_lasting = matches!(fault, BackupFault::TableExists | BackupFault::Invalid);
+    let cause = error.message.split_once(" rejected the request: ").filter(|_| is_lasting);
+    BackupError::new(fault, cause.map_or(&*error.message, |it| it.1))
 }
 
 pub(super) fn unexpected() -> BackupError {

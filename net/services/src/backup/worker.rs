@@ -47,6 +47,8 @@ struct Worker {
     connect: Connect,
     /// The backups that this node is completing, each with its table's name and its id.
     backups: JobSet<(String, String)>,
+    /// The backups that a call is deleting, by table and id. Of several such calls, only one may succeed.
+    deleting: RefCell<BTreeSet<(String, String)>>,
     /// The last error of each backup, by id.
     errors: RefCell<BTreeMap<String, String>>,
     /// The ids of the unfinished backups that this node already knows. The periodic search for unfinished backups does
@@ -81,6 +83,7 @@ pub async fn serve_calls(
         id,
         connect,
         backups: JobSet::default(),
+        deleting: RefCell::default(),
         errors: RefCell::default(),
         seen: RefCell::default(),
         failed: RefCell::default(),
@@ -131,6 +134,17 @@ impl Worker {
         let mut result = match call.action {
             BackupAction::Transfer(direction, action) => {
                 self.transfers.serve(call.table, direction, action).await
+            }
+            BackupAction::Delete(ref backup) => {
+                let key = (table.clone(), backup.clone());
+                if self.deleting.borrow_mut().insert(key.clone()) {
+                    let deleted = async { self.catalog()?.serve(call).await }.await;
+                    self.deleting.borrow_mut().remove(&key);
+                    deleted
+                } else {
+                    let message = format!("backup {backup} is being deleted");
+                    Err(BackupError::new(BackupFault::BackupInUse, message))
+                }
             }
             _ => async { self.catalog()?.serve(call).await }.await,
         };

@@ -101,6 +101,14 @@ pub struct DataFile {
     pub key: String,
 }
 
+/// A line of the manifest of files.
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    file: &'a DataFile,
+    etag: String,
+}
+
 /// The names and texts of all files but the data files. The summary comes last, because it marks the export as finished.
 pub fn manifests(
     table: &str,
@@ -108,7 +116,12 @@ pub fn manifests(
     files: &[DataFile],
     summary: &impl Serialize,
 ) -> Vec<(String, String)> {
-    let line = |file| serde_json::to_string(file).expect("plain data serializes") + "\n";
+    let line = |file: &DataFile| {
+        // As S3 computes it for an object that is uploaded in one part.
+        let digest = BASE64_STANDARD.decode(&file.md5_checksum).unwrap_or_default();
+        let etag = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        serde_json::to_string(&Listed { file, etag }).expect("plain data serializes") + "\n"
+    };
     let mut all = vec![(TABLE.to_owned(), json(&Described::new(table, definition)))];
     for (name, text) in [(FILES, files.iter().map(line).collect()), (SUMMARY, json(summary))] {
         all.push((name.replace(".json", ".md5"), BASE64_STANDARD.encode(Md5::digest(&text))));

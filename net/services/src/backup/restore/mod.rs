@@ -70,6 +70,7 @@ pub async fn create_closed(
     settings.features.ttl_attribute = None;
     settings.archive_disabled = false;
     settings.history.deleted_unix_millis = None;
+    settings.history.is_recovery_unrequested = true;
     settings.extended.iter_mut().for_each(|it| it.recovery_days = None);
     let by_ranges = is_for_nodes && cluster.restores_by_ranges(bytes);
     let restore = Restore {

@@ -110,7 +110,11 @@ impl Runner {
         let (all, runtime) = (self.transfers(direction)?, self.own.0.runtime());
         let transfers = match action {
             TransferAction::Begin { request, table: definition } => {
-                let bucket = buckets::open(&self.buckets, direction, &request)?;
+                let bucket = buckets::open(&self.buckets, direction, &request);
+                if bucket.is_err() {
+                    all.check_table(&table, &request).await?;
+                }
+                let bucket = bucket?;
                 let bytes = match direction {
                     Direction::Export => 0,
                     Direction::Import => import::estimate(runtime, &bucket, &request).await?,

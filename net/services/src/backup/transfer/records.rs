@@ -127,6 +127,20 @@ impl Transfers {
         Ok(table)
     }
 
+    /// Finds the faults that DynamoDB reports before it looks at the bucket.
+    pub(super) async fn check_table(&self, name: &str, request: &TransferRequest) -> Result<()> {
+        match (self.direction, self.catalog.live(name).await?, request.unix_millis) {
+            (Direction::Import, Some(_), _) => Err(BackupError::new(
+                BackupFault::TableExists,
+                format!("table {name} exists already"),
+            )),
+            (Direction::Export, Some(table), Some(unix_millis)) => {
+                self.check_time(&table, unix_millis).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// A past time that the archive has yet to reach is valid.
     async fn check_time(&self, table: &ArchivedTable, unix_millis: u64) -> Result<()> {
         let created = table.definition.record.created_unix_millis;

@@ -277,6 +277,9 @@ fn summary(
     summary["exportArn"] = json!(format!("{}/export/{id}", request.table_arn));
     summary["s3Bucket"] = json!(request.bucket);
     summary["s3Prefix"] = request.parameters["S3Prefix"].clone();
+    summary["tableId"] = json!(export.table_id());
+    summary["s3SseAlgorithm"] = request.parameters["S3SseAlgorithm"].clone();
+    summary["s3SseKmsKeyId"] = json!(null);
     summary["billedSizeBytes"] = json!(bytes);
     summary["outputFormat"] = json!(request.export_format());
     summary["exportType"] = json!(request.export_type());
