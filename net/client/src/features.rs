@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use forebay_core::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN};
+use forebay_core::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN, label};
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
     ErrorCode, Kind, SettingsReply,
 };
 use forebay_core::table::{
-    self, IndexSchema, KeySchema, Projected, StreamView, TableRecord, TableSettings,
+    self, DeletedBase, IndexSchema, KeySchema, Projected, StreamView, TableRecord, TableSettings,
 };
 
+use super::Client;
+use super::deadline::Deadline;
 use super::error::{ClientError, ProtocolError, UnknownCause};
 use super::table::Table;
 
@@ -234,23 +236,23 @@ impl Table {
     pub(super) async fn settings_and_time(
         &self,
     ) -> Result<((TableRecord, TableSettings), Option<u64>), ClientError> {
-        let request = DescribeSettingsRequest { name: self.name() };
-        let received = self.client().call_system(&request, self.deadline()).await?;
-        let reply = received.message::<ArchivedSettingsReply<'_>>(Kind::SettingsReply);
-        let item = ItemRef::validate(reply.map_err(ClientError::Protocol)?.table.get()).ok();
-        let read =
-            |item| TableRecord::from_item(item).ok().zip(TableSettings::from_item(item).ok());
-        let malformed = ProtocolError::Malformed { kind: Kind::SettingsReply as u16 };
-        Ok((
-            item.and_then(read).ok_or(ClientError::Protocol(malformed))?,
-            item.and_then(SettingsReply::now_micros),
-        ))
+        self.client().settings_and_time(self.name(), self.deadline()).await
     }
 
     /// Reads the settings and stores their next revision; starts again if another change came first.
     #[doc(hidden)]
     pub async fn configure(
         &self,
+        change: impl Fn(&TableRecord, &mut TableSettings) -> Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        self.configure_with(false, change).await
+    }
+
+    /// The same, where `enforce_capacity` makes the declared capacity the enforced one.
+    #[doc(hidden)]
+    pub async fn configure_with(
+        &self,
+        enforce_capacity: bool,
         change: impl Fn(&TableRecord, &mut TableSettings) -> Result<(), ClientError>,
     ) -> Result<(), ClientError> {
         let deadline = self.deadline();
@@ -261,12 +263,50 @@ impl Table {
             let request = ConfigureTableRequest {
                 table: ConfigureTarget::Existing(record.id.0),
                 settings: &settings.add_to(Item::new()).to_bytes()?,
-                enforce_capacity: false,
+                enforce_capacity,
             };
             match self.client().call_system(&request, deadline).await {
                 Err(error) if error.condition_failed() && deadline.pause(POLL_INTERVAL).await => {}
                 stored => return stored.map(drop),
             }
         }
+    }
+}
+
+impl Client {
+    /// The names of the internal tables that keep the streams of deleted tables.
+    #[doc(hidden)]
+    pub async fn deleted_streams(&self) -> Result<Vec<String>, ClientError> {
+        let (mut names, mut next) = (Vec::new(), DeletedBase::lookup_name("", ""));
+        loop {
+            let ((record, settings), _) = match self.settings_and_time(&next, self.deadline()).await
+            {
+                Err(error) if error.code() == Some(ErrorCode::UnknownTable) => return Ok(names),
+                found => found?,
+            };
+            let Some(base) = settings.deleted_base else { return Ok(names) };
+            names.push(record.name);
+            // A label has milliseconds.
+            let earlier = base.streams.first().map_or(0, |it| it.created.saturating_sub(1000));
+            next = DeletedBase::lookup_name(&base.name, &label(earlier));
+        }
+    }
+
+    async fn settings_and_time(
+        &self,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<((TableRecord, TableSettings), Option<u64>), ClientError> {
+        let request = DescribeSettingsRequest { name };
+        let received = self.call_system(&request, deadline).await?;
+        let reply = received.message::<ArchivedSettingsReply<'_>>(Kind::SettingsReply);
+        let item = ItemRef::validate(reply.map_err(ClientError::Protocol)?.table.get()).ok();
+        let read =
+            |item| TableRecord::from_item(item).ok().zip(TableSettings::from_item(item).ok());
+        let malformed = ProtocolError::Malformed { kind: Kind::SettingsReply as u16 };
+        Ok((
+            item.and_then(read).ok_or(ClientError::Protocol(malformed))?,
+            item.and_then(SettingsReply::now_micros),
+        ))
     }
 }

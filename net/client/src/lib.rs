@@ -93,10 +93,11 @@ use forebay_core::changes::Consumer;
 use forebay_core::identity::Guard;
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::message::{
-    ArchivedListTablesReply, ArchivedTableReply, CreateTableRequest, DeleteTableRequest,
-    DescribeTableRequest, Envelope, Kind, ListTablesRequest, PageBudget, Report,
+    ArchivedListTablesReply, ArchivedTableReply, ConfigureTableRequest, ConfigureTarget,
+    CreateTableRequest, DeleteTableRequest, DescribeTableRequest, Envelope, Kind,
+    ListTablesRequest, PageBudget, Report,
 };
-use forebay_core::table::{NODES_ATTRIBUTE, validate_table_name};
+use forebay_core::table::{NODES_ATTRIBUTE, TableSettings, validate_table_name};
 use tokio::task::JoinSet;
 
 // What every application needs of it, so that one package to depend on is enough.
@@ -516,21 +517,38 @@ impl CreateTable<'_> {
     pub async fn send(self) -> Result<Table, ClientError> {
         validate_table_name(&self.name)?;
         self.schema.validate()?;
+        let client = self.client;
+        self.created(&client.call_system(&self.request(), client.deadline()).await?)
+    }
+
+    /// The same for a table with these settings. It does not wait for its indexes or its stream.
+    #[doc(hidden)]
+    pub async fn send_with(self, settings: &TableSettings) -> Result<Table, ClientError> {
+        let request = ConfigureTableRequest {
+            table: ConfigureTarget::New(self.request()),
+            settings: &settings.add_to(forebay_core::item::Item::new()).to_bytes()?,
+            enforce_capacity: false,
+        };
+        self.created(&self.client.call_system(&request, self.client.deadline()).await?)
+    }
+
+    fn request(&self) -> CreateTableRequest<'_> {
         let sort = self.schema.sort.as_ref();
         let letter = |key_type: KeyType| key_type.name().as_bytes()[0];
-        let request = CreateTableRequest {
+        CreateTableRequest {
             name: &self.name,
             partition_key: &self.schema.partition.name,
             partition_key_type: letter(self.schema.partition.key_type),
             sort_key: sort.map_or("", |sort| &sort.name),
             sort_key_type: sort.map_or(0, |sort| letter(sort.key_type)),
             partitions: self.partitions,
-        };
-        let client = self.client;
-        let received = client.call_system(&request, client.deadline()).await?;
+        }
+    }
+
+    fn created(&self, received: &Received) -> Result<Table, ClientError> {
         let description =
-            read_description(&received).map_err(|error| not_understood(error, true))?;
-        Ok(Table::new(client.clone(), client.know(description)))
+            read_description(received).map_err(|error| not_understood(error, true))?;
+        Ok(Table::new(self.client.clone(), self.client.know(description)))
     }
 }
 

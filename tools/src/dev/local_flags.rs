@@ -97,6 +97,16 @@ impl Args {
         if let Some(path) = flags.db_path {
             // Local shares that directory with other files, and is often given the working directory.
             self.data = path.join("forebay-data");
+            let mut files = path.read_dir().into_iter().flatten().flatten().map(|it| it.path());
+            if let Some(file) = files.find(|it| it.extension().is_some_and(|it| it == "db"))
+                && !self.data.exists()
+            {
+                tracing::warn!(
+                    "`dev` starts without tables, because it does not read DynamoDB Local's {}; to keep them, run \
+                     Local on another port, and use `forebay copy`",
+                    file.display()
+                );
+            }
         }
         self.dynamodb.get_or_insert(HttpAt(Some(local(flags.port.unwrap_or(DYNAMODB_PORT)))));
         // Several instances must be able to run at once, and only their -port differs.

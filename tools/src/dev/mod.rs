@@ -5,6 +5,7 @@
 //! | `cluster` | runs several nodes, each in its own directory and zone |
 //! | `driver` | chooses between io_uring and the portable driver |
 //! | `ephemeral` | creates and removes the directory of `--ephemeral` |
+//! | `init` | creates the tables of `--init`, and resets them |
 //! | `local_flags` | translates DynamoDB Local's command line |
 //! | `regions` | runs several clusters, and pairs them |
 //! | `routers` | adds routers, MemDS and GAC servers, and the DynamoDB API |
@@ -12,6 +13,7 @@
 mod cluster;
 mod driver;
 mod ephemeral;
+mod init;
 mod local_flags;
 mod regions;
 mod routers;
@@ -40,6 +42,7 @@ use forebay_server::{address, archive};
 use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::SEGMENTS_MIN;
 
+use crate::cli::transfer::declared;
 use crate::common::{ArchiveArgs, certs, read_policy};
 use cluster::{Found, NODES_MAX};
 use local_flags::LocalFlags;
@@ -58,13 +61,15 @@ then being rebuilt as storage replicas.
 
 `dev` also takes DynamoDB Local's flags: -port N, -inMemory, -dbPath DIR, -sharedDb and -cors ORIGINS. They imply
 --like-dynamodb-local, one node, and free ports except for the DynamoDB API. To inject throttles, errors or latency,
-post rules to /faults on that API's port; see docs/guides/test-suites.md.
+post rules to /faults on that API's port. POST /reset puts back the tables of --init, and deletes all others. See
+docs/guides/test-suites.md.
 
 Examples:
   forebay dev                                        three nodes on ports 4700 to 4702, two routers on
                                                      4500 and 4501, the DynamoDB API on 8000
   forebay dev --ephemeral --native 127.0.0.1:0       for tests: take free ports, and keep no data
   forebay dev -inMemory -sharedDb -port 8001         in place of DynamoDB Local
+  forebay dev --ephemeral --init template.yaml       start with the tables of a template
   forebay dev --throttle                             throttle tables at their declared capacity
   forebay dev --archive ./archive                    archive every table, for backups and restores;
                                                      later starts keep that archive
@@ -117,6 +122,16 @@ pub(crate) struct Args {
     /// port if that is taken or --native is given]
     #[arg(long, value_name = "ADDR")]
     dynamodb: Option<HttpAt>,
+    /// Create the tables of a CloudFormation or SAM template, a create-table file, a Workbench model, or a directory
+    /// of those, with the items of files such as TABLE.csv beside them; see docs/guides/test-suites.md
+    #[arg(long, value_name = "PATH")]
+    init: Vec<PathBuf>,
+    /// The value of a template's parameter, or of a name such as AWS::StackName
+    #[arg(long, value_name = "NAME=VALUE", value_parser = declared::parameter, requires = "init")]
+    parameter: Vec<(String, String)>,
+    /// Log every request of the DynamoDB API, instead of only those that fail
+    #[arg(long)]
+    log_requests: bool,
     /// Enforce the capacity that CreateTable and UpdateTable declare
     #[arg(long)]
     throttle: bool,
@@ -240,6 +255,7 @@ fn run_cluster(args: Args, supervisor: Supervisor) -> Result<(), Failure> {
     if let Some(settings) = &archive.settings {
         archive::bucket(settings, None, true)?;
     }
+    let (link, supervisor) = init::start(&args, supervisor)?;
     let (plan, router_plan) = args.resolve()?;
     if let Some(api) = router_plan.dynamodb.as_ref().filter(|api| !api.may_move) {
         ring::check_port(api.listen)?;
@@ -250,12 +266,12 @@ fn run_cluster(args: Args, supervisor: Supervisor) -> Result<(), Failure> {
                 if config.tls.is_some() {
                     make_certificates(&config.data_dir, 1)?;
                 }
-                router_plan.add_to(standalone::start(config, directory)?)
+                router_plan.add_to(standalone::start(config, directory)?, link)
             })
         }
         Plan::Several(data, configs) => {
             lifecycle::run_nodes(configs, archive, supervisor, |opened| {
-                router_plan.add_to(cluster::start(&data, opened)?)
+                router_plan.add_to(cluster::start(&data, opened)?, link)
             })
         }
     };
@@ -408,7 +424,10 @@ impl Args {
                 staleness_max_millis: None,
                 is_dev: true,
                 is_like_local: self.like_dynamodb_local || self.shared_db,
-                separates_tables: self.like_dynamodb_local && !self.shared_db,
+                // The tables of `--init` belong to no access key.
+                separates_tables: self.like_dynamodb_local
+                    && !self.shared_db
+                    && self.init.is_empty(),
                 starts_archive: self.local_archive().is_some(),
                 allowed_origins: self.allow_origin.clone(),
                 policy: self.policy.as_deref().map(leak_policy).transpose()?,

@@ -76,6 +76,8 @@ fn args_of(all: &Args, at: u16, count: u16) -> Args {
         memory: all.memory.map(|ByteSize(bytes)| ByteSize(bytes / u64::from(count))),
         // All would take the same cores.
         no_pin: true,
+        // A table of the same name would keep the other regions from getting a replica.
+        init: if at == 0 { all.init.clone() } else { Vec::new() },
         ..all.clone()
     }
 }

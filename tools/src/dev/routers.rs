@@ -14,6 +14,8 @@ use forebay_router::router::{DynamoDbConfig, DynamoDbEndpoint, RouterConfig, Rou
 use forebay_server::exit::Failure;
 use forebay_server::node::lifecycle::Running;
 
+use super::init::Link;
+
 const MEMDS: usize = 2;
 const GAC: usize = 2;
 
@@ -40,14 +42,19 @@ struct WithRouters {
     gac: Vec<GacServer>,
     routers: Vec<RouterServer>,
     is_standalone: bool,
+    init: Link,
 }
 
 impl Plan {
     /// Starts the servers for nodes that are already running.
-    pub(crate) fn add_to(self, nodes: Box<dyn Running>) -> Result<Box<dyn Running>, Failure> {
+    pub(crate) fn add_to(
+        self,
+        nodes: Box<dyn Running>,
+        init: Link,
+    ) -> Result<Box<dyn Running>, Failure> {
         let (memds, gac, routers) = (Vec::new(), Vec::new(), Vec::new());
         let mut servers =
-            WithRouters { nodes, memds, gac, routers, is_standalone: self.is_standalone };
+            WithRouters { nodes, memds, gac, routers, is_standalone: self.is_standalone, init };
         // A standalone node must still start where there is no room for more rings, as under a low `ulimit -l`.
         let is_optional =
             self.is_standalone && self.dynamodb.as_ref().is_some_and(|api| api.may_move);
@@ -89,6 +96,7 @@ impl WithRouters {
             let mut config = RouterConfig::new(listen, memds.clone());
             (config.zone, config.tls) = (Some(number), plan.tls.clone());
             config.dynamodb = plan.dynamodb.clone().filter(|_| number == 0);
+            config.dev = Some(self.init.hooks.clone());
             let mut started = RouterServer::start(config.clone());
             if plan.may_move
                 && matches!(&started, Err(RoleError::Ring(RingError::PortTaken { addr, .. })) if *addr == listen)
@@ -153,7 +161,11 @@ impl Running for WithRouters {
         let memds = self.memds.iter_mut().find_map(MemdsServer::failure);
         let gac = self.gac.iter_mut().find_map(GacServer::failure);
         let server = memds.or(gac).map(Failure::from);
-        self.nodes.failure().or(router.map(Failure::from)).or(server)
+        self.nodes
+            .failure()
+            .or(router.map(Failure::from))
+            .or(server)
+            .or_else(|| self.init.failure.try_recv().ok())
     }
 
     /// Routers first: their requests in flight need the nodes.

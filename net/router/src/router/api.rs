@@ -1,6 +1,6 @@
 //! The port of the DynamoDB API: its configuration, and how a router's threads share it.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
@@ -57,7 +57,7 @@ pub(super) struct ApiPort {
 #[derive(Debug, Default)]
 pub(super) struct ApiShare {
     /// Plain HTTP on the only thread of `dev`: its ring accepts them.
-    pub(super) listener: Option<TcpListener>,
+    pub(super) listeners: Vec<TcpListener>,
     /// Otherwise it adopts them from the handshaker.
     pub(super) role_tls: Option<RoleTls>,
     /// Handshakes wait while all threads have set this.
@@ -83,12 +83,19 @@ impl ApiPort {
                 RoleTls::share_plain(listener, super::http::LISTENER, wakers)?
             }
             None => {
-                let shares = vec![ApiShare { listener: Some(listener), ..ApiShare::default() }];
+                // Some clients try only the first address of `localhost`, which may be ::1. A machine may lack IPv6.
+                let serves_localhost =
+                    [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].iter().any(|it| addr.ip() == *it);
+                let twin = serves_localhost.then(|| {
+                    listen((Ipv6Addr::LOCALHOST, addr.port()).into(), i32::MAX, Duration::ZERO)
+                });
+                let listeners = [listener].into_iter().chain(twin.and_then(Result::ok)).collect();
+                let shares = vec![ApiShare { listeners, ..ApiShare::default() }];
                 return Ok(ApiPort { endpoint, shares, ..ApiPort::default() });
             }
         };
         let shares = per_thread.into_iter().zip(flags).map(|(role_tls, is_jammed)| ApiShare {
-            listener: None,
+            listeners: Vec::new(),
             role_tls: Some(role_tls),
             is_jammed,
         });

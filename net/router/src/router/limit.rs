@@ -79,7 +79,7 @@ impl Router {
         let is_refused =
             self.limit.connections_max.is_some_and(|max| self.open_connections() >= max);
         self.limit.refused += u64::from(is_refused);
-        if listener == http::LISTENER {
+        if listener >= http::LISTENER {
             return self.http.opened(conn, is_refused, now);
         }
         self.clients.opened(conn);

@@ -91,6 +91,7 @@ use crate::role::{RoleMachine, Watch};
 pub use api::DynamoDbConfig;
 use http::Http;
 use http::access::Access;
+pub use http::dev::DevHooks;
 use lookups::{Asked, Lookups, What};
 pub use metrics::RouterMetrics;
 use names::Names;

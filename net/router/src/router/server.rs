@@ -17,7 +17,7 @@ use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
 use super::paths::Findings;
 use super::requests::REQUEST_BYTES_MAX;
-use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
+use super::{DevHooks, DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
 use crate::clients::{Kept as _, OUTBOXES_BYTES_MAX};
 use crate::frame;
 use crate::lane::Wakeup;
@@ -57,6 +57,8 @@ pub struct RouterConfig {
     pub dynamodb: Option<DynamoDbConfig>,
     /// The id of the node in whose process the router runs.
     pub own_node: Option<[u8; 16]>,
+    /// Set in `forebay dev`.
+    pub dev: Option<DevHooks>,
 }
 
 impl RouterConfig {
@@ -77,6 +79,7 @@ impl RouterConfig {
             guard: SharedGuard::default(),
             dynamodb: None,
             own_node: None,
+            dev: None,
         }
     }
 
@@ -200,17 +203,17 @@ impl RouterConfig {
         context: RouterContext,
         shared: Shared,
     ) -> Result<ThreadPlan<WithTls<Router>>, RoleError> {
-        let ApiShare { listener, role_tls, is_jammed } = share;
+        let ApiShare { listeners, role_tls, is_jammed } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };
         let (dynamodb, connections_max) = (self.dynamodb.clone(), self.connections_max);
-        let (guard, own_node) = (self.guard.clone(), self.own_node);
+        let (guard, own_node, dev) = (self.guard.clone(), self.own_node, self.dev.clone());
         let spawn = |_| Worker::spawn(format!("bodies-{number}"), wakeup.waker());
         let worker = dynamodb.as_ref().map(spawn).transpose().map_err(RoleError::Thread)?;
         Ok(ThreadPlan {
             name: format!("router-{number}"),
             listen: SocketAddr::new(self.listen.ip(), port),
             ring: RingConfig {
-                listeners: listener.into_iter().collect(),
+                listeners,
                 connections_max: self.connections_max.saturating_add(SPARE_CONNECTIONS),
                 busy_poll: self.busy_poll,
                 farewell: &FAREWELL,
@@ -222,7 +225,7 @@ impl RouterConfig {
                 let mut machine = Router::new(RouterContext { ports, ..context }).guarded(guard);
                 machine.memds_list = shared.memds;
                 (machine.http.worker, machine.http.is_jammed) = (worker, is_jammed);
-                machine.http.drain = shared.drain;
+                (machine.http.drain, machine.http.dev) = (shared.drain, dev);
                 machine.http.throttled_calls = shared.throttled_calls;
                 (machine.paths.findings, machine.paths.own_node) = (shared.paths, own_node);
                 machine.limit_connections(connections_max as usize);

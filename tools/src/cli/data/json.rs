@@ -106,8 +106,28 @@ fn read_map(
 }
 
 fn read_typed(json: &RawValue) -> Result<Value, String> {
+    let in_capitals = || {
+        let value = with_usual_types(serde_json::from_str(json.get()).ok()?);
+        value_from_json(&serde_json::value::to_raw_value(&value).ok()?).ok()
+    };
     value_from_json(json)
+        .or_else(|error| in_capitals().ok_or(error))
         .map_err(|error| format!("invalid DynamoDB JSON: {}", without_position(error)))
+}
+
+/// Converts the types of AWS Data Pipeline's exports, such as `s`, `nS` and `nULLValue`.
+fn with_usual_types(value: serde_json::Value) -> serde_json::Value {
+    use serde_json::Value::{Array, Object};
+    let Object(typed) = value else { return value };
+    let convert = |(name, content): (String, _)| {
+        let content = match content {
+            Object(map) => map.into_iter().map(|(name, it)| (name, with_usual_types(it))).collect(),
+            Array(list) => list.into_iter().map(with_usual_types).collect(),
+            scalar => scalar,
+        };
+        (name.trim_end_matches("Value").to_ascii_uppercase(), content)
+    };
+    typed.into_iter().map(convert).collect()
 }
 
 /// `levels` is the number of maps and lists that may still be opened.

@@ -1,5 +1,7 @@
 //! `tables`: lists, creates, describes and deletes tables.
 
+use std::path::PathBuf;
+
 use forebay_core::calendar::utc;
 use forebay_core::table::{DeletedBase, KeyAttribute, KeySchema, KeyType, TableDescription};
 use forebay_core::transaction::HOME_TABLE;
@@ -10,11 +12,13 @@ use serde_json::{Value, json};
 use super::{failed, finish};
 use crate::cli::admin::standalone_partitions;
 use crate::cli::connection::Connection;
+use crate::cli::transfer::declared;
 
 const EXAMPLES: &str = "Examples:
   forebay tables                                        list the tables
   forebay tables create users --key name:S
   forebay tables create visits --key user:S --sort day:N
+  forebay tables create --from template.yaml            with indexes, streams, TTL and items
   forebay tables describe visits
   forebay tables delete visits --yes                    delete the table and all its items";
 
@@ -43,16 +47,24 @@ enum Command {
     #[command(after_help = EXAMPLES)]
     Create {
         /// The name: 3 to 255 letters, digits, underscores, hyphens and periods
-        name: String,
+        #[arg(required_unless_present = "from")]
+        name: Option<String>,
         /// The partition key attribute; types are S (text), N (number) and B (binary)
-        #[arg(long, value_name = "NAME:TYPE", value_parser = attribute)]
-        key: KeyAttribute,
+        #[arg(long, value_name = "NAME:TYPE", value_parser = attribute, required_unless_present = "from")]
+        key: Option<KeyAttribute>,
         /// The sort key attribute, which orders the items of one partition key
         #[arg(long, value_name = "NAME:TYPE", value_parser = attribute)]
         sort: Option<KeyAttribute>,
         /// The initial number of partitions [default: one for each shard of a node]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         partitions: u32,
+        /// Create the tables of a CloudFormation or SAM template, a create-table file, a Workbench model, or a
+        /// directory of those, with the items of files such as TABLE.csv beside them
+        #[arg(long, value_name = "PATH", conflicts_with_all = ["name", "key", "sort", "partitions"])]
+        from: Vec<PathBuf>,
+        /// The value of a template's parameter, or of a name such as AWS::StackName
+        #[arg(long, value_name = "NAME=VALUE", value_parser = declared::parameter, requires = "from")]
+        parameter: Vec<(String, String)>,
     },
     /// Show a table's key, status, partition count and creation time
     Describe {
@@ -97,6 +109,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let message = format!("this would delete table {name} and {effect}: add --yes to confirm");
         return Err(Failure::new(Exit::NotAgreed, message));
     }
+    if let Some(Command::Create { name: None, from, parameter, .. }) = &args.command {
+        return declared::create(&args.connection, from, parameter);
+    }
     finish(async {
         let client = args.connection.connect().await?;
         match &args.command {
@@ -110,7 +125,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                     names.iter().map(|it| json!({ "name": it })),
                 ));
             }
-            Some(Command::Create { name, key, sort, partitions }) => {
+            Some(Command::Create { name, key, sort, partitions, .. }) => {
+                let (name, key) = name.as_ref().zip(key.as_ref()).expect("clap requires them");
                 let schema = KeySchema { partition: key.clone(), sort: sort.clone() };
                 let create = client.create_table(name, schema).partitions(*partitions);
                 create.send().await.map_err(failed)?;

@@ -8,6 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | `export`, `import` | the commands |
+//! | [`declared`] | tables and their items from templates, for `tables create --from` and `dev --init` |
 //! | `on_nodes` | has the nodes export to a bucket, or import from one |
 //! | `folder`, `input` | an export's folder; a file that is imported |
 //! | `output` | converts a folder to one file |
@@ -22,6 +23,7 @@
 
 mod capacity;
 mod csv;
+pub(crate) mod declared;
 mod duplicates;
 mod export;
 mod folder;

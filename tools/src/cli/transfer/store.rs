@@ -22,7 +22,7 @@ use crate::cli::data::retry::Retries;
 use crate::cli::data::transient::is_transient;
 use crate::cli::progress::Progress;
 
-const BATCH_ITEMS_MAX: usize = 1000;
+pub(super) const BATCH_ITEMS_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// How many items of which source are in which table. It is kept in a file beside the source.
@@ -183,7 +183,7 @@ fn ensure_unchanged(source: &Source, checkpoint: &Checkpoint) -> Result<(), Fail
 }
 
 /// Sends the failed writes again until none is left.
-async fn store_batch(
+pub(super) async fn store_batch(
     table: &Table,
     mut writes: Vec<BatchWrite>,
     retries: &mut Retries,

@@ -6,6 +6,7 @@ use forebay_dynamodb::Call;
 use forebay_dynamodb::http::{CONTINUE, CommonHeaders, Decoder, Event, Framing, Request, Response};
 
 use super::admit::LastThrottle;
+use super::dev::Excerpt;
 use super::latency::Begun;
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
@@ -56,6 +57,7 @@ pub(super) struct Connection {
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
     pub(super) last_throttle: Option<LastThrottle>,
+    pub(super) excerpt: Excerpt,
     /// Whether `take_large_head` has already returned the head of the arriving request, for the early check of its
     /// access key.
     is_head_taken: bool,
@@ -76,6 +78,7 @@ impl Connection {
             has_input_ended: false,
             begun: None,
             last_throttle: None,
+            excerpt: Excerpt::default(),
             is_head_taken: false,
             is_paused: false,
         }

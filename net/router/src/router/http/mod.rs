@@ -16,6 +16,7 @@
 pub(super) mod access;
 mod admit;
 pub(super) mod connection;
+pub(super) mod dev;
 mod door;
 pub(super) mod health;
 pub(super) mod latency;
@@ -47,7 +48,7 @@ use access::Access;
 use connection::Connection;
 use door::{Door, Verdict};
 
-/// The index of the HTTP port among a router thread's listeners.
+/// The index of the HTTP port among a router thread's listeners. In `dev`, its twin for IPv6 follows it.
 pub(super) const LISTENER: usize = 1;
 /// The budget of bytes for each phase of one turn of the event loop. The phases handle deferred requests to shards, the
 /// worker thread's results, the clients' requests, and the shards' replies. Work beyond a phase's budget waits for a
@@ -80,6 +81,8 @@ pub(super) struct Http {
     pub(super) access: Option<Access>,
     /// The faults to inject. Only `forebay dev` injects faults, and it serves the API on a single thread.
     pub(super) faults: Option<Faults>,
+    /// Set in `forebay dev`.
+    pub(super) dev: Option<dev::DevHooks>,
     /// A function that reads the wall clock, in microseconds since 1970. None while the DynamoDB API is not served.
     pub(super) unix_micros: Option<fn() -> u64>,
     pub(super) health: health::Health,
@@ -364,6 +367,7 @@ impl Router {
         (request.source, request.is_https) = (self.senders.source(conn), self.http.is_https);
         let (framing, body_bytes) = (request.framing, body_bytes(&request));
         self.http.turn_bytes += body_bytes;
+        self.http.note_request(conn, &request);
         let needs_worker = request.compressed_body.is_some() || self.http.is_large(body_bytes);
         // Once a graceful shutdown (drain) has begun, only health checks (GET) are rejected. Other requests are still
         // served, because their number is bounded: the port is closed, and each connection brings at most one more
@@ -390,6 +394,12 @@ impl Router {
                 Err(response)
             }
             _ if is_rejected => Err(Response::unavailable("The router is stopping")),
+            _ if self.http.is_initializing() => {
+                Err(Response::unavailable("The tables of --init are being created"))
+            }
+            method if self.http.is_reset(&request) => {
+                return self.http.reset(conn, method, framing);
+            }
             _ if self.http.access.as_ref().is_some_and(|access| !access.has_keys()) => {
                 Err(Response::unavailable("The router has not received the access keys yet"))
             }
@@ -553,6 +563,7 @@ impl Router {
             self.http.keep_throttle(conn, &response);
         }
         self.time_call(conn, response.status);
+        self.http.log_response(conn, &response);
         self.http.end_orphan(conn);
         if !self.http.stale_calls.is_empty() {
             self.http.stale_calls.remove(&conn);

@@ -69,6 +69,34 @@ impl Header {
         found.ok_or_else(|| failure.unwrap_or_else(|| no_header(input, schema, &start)))
     }
 
+    /// The header of `--columns`. The separator is the first that gives the first row a cell for each column.
+    pub(super) fn given(
+        input: &Input,
+        schema: &KeySchema,
+        options: &ReadOptions,
+    ) -> Result<Header, Failure> {
+        let cells = options.columns.clone();
+        if let Some(key) = key_attributes(schema).find(|key| !names(&cells, &key.name)) {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("--columns lacks the table's key {}", key.name),
+            ));
+        }
+        let fits = |separator: &u8| {
+            let row = input.open().ok().and_then(|it| Rows::new(it, *separator).next_row().ok()?);
+            row.is_some_and(|it| it.cells.len() == cells.len())
+        };
+        let separator =
+            options.separator.or_else(|| SEPARATORS.into_iter().find(fits)).unwrap_or(b',');
+        let row = Row { line: 1, cells, quoted_cells: 0, spaced_cells: 0, error: None };
+        Ok(Header {
+            titles: Vec::new(),
+            row,
+            rows: Rows::new(input.open()?, separator),
+            is_of_older_console: false,
+        })
+    }
+
     fn search(input: &Input, schema: &KeySchema, separator: u8) -> Result<Option<Header>, Failure> {
         let (mut rows, mut titles) = (Rows::new(input.open()?, separator), Vec::new());
         while titles.len() < TITLE_ROWS_MAX
@@ -215,7 +243,8 @@ fn no_header(input: &Input, schema: &KeySchema, start: &str) -> Failure {
     let names: Vec<&str> = key_attributes(schema).map(|key| &*key.name).collect();
     let first = start.split(['\r', '\n']).map(str::trim).find(|line| !line.is_empty());
     let message = format!(
-        "{}: no header: none of its first {TITLE_ROWS_MAX} lines names the table's key, {}; it begins with: {:.100}",
+        "{}: no header: none of its first {TITLE_ROWS_MAX} lines names the table's key, {}; it begins with: {:.100}; for a \
+         file without a header, name its columns with --columns",
         input.name,
         names.join(" and "),
         first.unwrap_or("nothing"),

@@ -32,6 +32,9 @@ pub(super) struct ReadOptions {
     /// by its appearance
     #[arg(long, value_name = "NAME:TYPE,…", value_delimiter = ',', value_parser = typed_name)]
     types: Vec<(String, Kind)>,
+    /// CSV: the names of the columns, for a file without a header
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    columns: Vec<String>,
     /// CSV: the character between cells, or `tab` [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     separator: Option<u8>,

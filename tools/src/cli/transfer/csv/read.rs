@@ -24,7 +24,10 @@ pub(in crate::cli::transfer) fn read(
     options: &ReadOptions,
     sink: &mut Sink<'_>,
 ) -> Result<Vec<String>, Failure> {
-    let header = Header::find(input, schema, options.separator)?;
+    let header = match options.columns.is_empty() {
+        true => Header::find(input, schema, options.separator)?,
+        false => Header::given(input, schema, options)?,
+    };
     let columns =
         header.columns(schema, options).map_err(|it| input.invalid(header.row.line, it))?;
     let quotes_everything = header.quotes_everything();
@@ -48,7 +51,10 @@ pub(in crate::cli::transfer) fn read(
         // `export` quotes every cell of an item that could be mistaken for a header or a total.
         let is_item = row.is_all_quoted() && !quotes_everything;
         if !is_item && header::is_repeated(&row.cells, &header.cells, schema) {
-            let message = "this is another header: import concatenated files one at a time";
+            let message = match last_line == 0 && !options.columns.is_empty() {
+                true => "the file has a header: omit --columns",
+                false => "this is another header: import concatenated files one at a time",
+            };
             return Err(input.invalid(row.line, message));
         }
         totals.see(&row, is_item);

@@ -243,3 +243,14 @@ fn the_older_console_has_a_type_in_every_cell_of_its_header() {
     let newtons = import("id,force (N)\na,1\n", "").unwrap().items;
     assert_eq!(newtons, items(&[r#"{"id":"a","force (N)":"1"}"#]));
 }
+
+#[test]
+fn columns_name_the_cells_of_a_file_without_a_header() {
+    let expected = items(&[r#"{"id":"a","total":1}"#, r#"{"id":"b","total":2}"#]);
+    for file in ["a,1\nb,2\n", "a;1\r\nb;2\r\n"] {
+        assert_eq!(import(file, "--columns id,total:N").unwrap().items, expected);
+    }
+    assert_rejected(import("a,1\n", ""), "--columns");
+    assert_rejected(import("a,1\n", "--columns name,total"), "lacks the table's key id");
+    assert_rejected(import("id,total\na,1\n", "--columns id,total"), "omit --columns");
+}

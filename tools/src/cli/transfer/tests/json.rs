@@ -147,3 +147,12 @@ fn scan_output_longer_than_the_buffer_is_streamed() {
     let source = Source::open(temporary.path(), "shop", None, &ReadOptions::default()).unwrap();
     assert_eq!(source.check(&by_id(), false, None).unwrap().items, 2);
 }
+
+#[test]
+fn the_lower_case_types_of_data_pipeline_are_read() {
+    let line =
+        r#"{"id":{"s":"a"},"s":{"m":{"n":{"l":[{"nS":["1"]},{"bOOL":true},{"nULLValue":true}]}}}}"#;
+    let usual =
+        r#"{"id":{"S":"a"},"s":{"M":{"n":{"L":[{"NS":["1"]},{"BOOL":true},{"NULL":true}]}}}}"#;
+    assert_eq!(import(line, "").unwrap().items, items(&[usual]));
+}
