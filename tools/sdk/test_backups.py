@@ -227,8 +227,5 @@ class WithoutArchive(Case):
         self.assertEqual(description["PointInTimeRecoveryDescription"], {"PointInTimeRecoveryStatus": "DISABLED"})
         self.assertEqual(client.list_backups()["BackupSummaries"], [])
         latest = {"SourceTableName": name, "TargetTableName": "never", "UseLatestRestorableTime": True}
-        for code, call, parameters in [
-            ("PointInTimeRecoveryUnavailableException", client.restore_table_to_point_in_time, latest),
-            ("BackupNotFoundException", client.describe_backup, {"BackupArn": MISSING_ARN}),
-        ]:
-            self.fails(code, "has no archive", call, **parameters)
+        self.fails("PointInTimeRecoveryUnavailableException", "not enabled", client.restore_table_to_point_in_time, **latest)
+        self.fails("BackupNotFoundException", "has no archive", client.describe_backup, BackupArn=MISSING_ARN)

@@ -135,7 +135,7 @@ class Init(Case):
         options = ["--data", self.files / "data", "--nodes", "1", "--native", "127.0.0.1:0", "--http", "off", "--no-pin"]
         result = forebay("dev", *options, "--init", self.files, *STACK, program=DEV_FOREBAY)
         self.assertEqual((result.returncode != 0, result.stdout), (True, ""))
-        self.assertRegex(result.stderr, "--init: table shop-orders: .*town")
+        self.assertRegex(result.stderr, "Orders.jsonl, line 1: .*Index Key town")
 
     def test_the_log_has_each_failed_request_with_its_cause_and_the_others_on_demand(self):
         for options in [[], ["--log-requests"]]:

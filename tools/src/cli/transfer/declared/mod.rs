@@ -18,9 +18,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use forebay_core::item::Item;
+use forebay_core::derived::index::check_item;
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::plural::counted;
-use forebay_core::table::{KeySchema, TableRecord, TableSettings};
+use forebay_core::table::{Index, KeySchema, TableRecord, TableSettings};
 use forebay_dynamodb::table_from_json;
 use forebay_net::client::{BatchWrite, Client, Table};
 use forebay_server::console;
@@ -236,7 +237,16 @@ impl Declared {
         let Blueprint { name, schema, settings } = &self.blueprint;
         let source = Source::open(file, name, None, &csv::ReadOptions::default())?;
         let checked = source.check(schema, false, settings.features.ttl_attribute.as_deref())?;
-        let file = file.display();
+        let (file, indexes) = (file.display(), &settings.features.indexes);
+        // A new table takes its first items before its partitions know its indexes, which would then lack such an item.
+        if !indexes.is_empty() {
+            source.read(schema, &mut |position, _, item| {
+                let bytes = item.to_bytes().expect("the source has checked the item");
+                let check = |it: &Index| check_item(&it.name, &it.schema, ItemRef::trusted(&bytes));
+                let checked = indexes.iter().try_for_each(check);
+                checked.map_err(|(_, why)| usage(format!("{file}, line {}: {why}", position.line)))
+            })?;
+        }
         checked.notes.iter().for_each(|it| note(&format!("{file}: {it}")));
         if checked.expired > 0 {
             note(&format!(

@@ -129,3 +129,16 @@ fn items_come_from_files_with_the_tables_name_or_id_and_a_broken_file_is_never_s
     files.remove(0);
     assert!(read_all(&files, &[]).unwrap_err().ends_with("declares no table"));
 }
+
+#[test]
+fn an_item_that_does_not_fit_an_index_is_rejected_with_its_line() {
+    let key = |name| serde_json::json!({ "PartitionKey": { "AttributeName": name, "AttributeType": "S" } });
+    let model = serde_json::json!({ "ModelName": "m", "DataModel": [{
+        "TableName": "users",
+        "KeyAttributes": key("id"),
+        "GlobalSecondaryIndexes": [{ "IndexName": "by-town", "KeyAttributes": key("town"), "Projection": { "ProjectionType": "ALL" } }],
+    }] });
+    let files = [("m.json", &*model.to_string()), ("users.csv", "id,town:N\na,\nb,7\n")];
+    let error = read_all(&files, &[]).unwrap_err();
+    assert!(error.contains("users.csv, line 3") && error.contains("Index Key town"), "{error}");
+}
