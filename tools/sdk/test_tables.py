@@ -44,6 +44,11 @@ class Tables(Case):
         self.assertGreaterEqual(table["BillingModeSummary"]["LastUpdateToPayPerRequestDateTime"], higher["LastIncreaseDateTime"])
         self.assertEqual((table["WarmThroughput"]["WriteUnitsPerSecond"], table["TableClassSummary"]), (4000, {"TableClass": "STANDARD"}))
 
+    def test_a_table_that_was_created_on_demand_keeps_its_summary_when_it_is_provisioned(self):
+        table = self.create()
+        table = table.update(BillingMode="PROVISIONED", ProvisionedThroughput=FIVE)
+        self.assertEqual(table.billing_mode_summary["BillingMode"], "PROVISIONED")
+
     def test_a_legacy_update_of_the_wrong_type_names_no_expression(self):
         table = self.create()
         table.put_item(Item={"pk": "a", "n": "text"})

@@ -19,7 +19,7 @@ use super::encryption::Encryption;
 use super::index_definition::Definitions;
 use super::names::table_name;
 use super::needs::{Asked, Asker, Need};
-use super::policy_document::parse_policy;
+use super::policy_document::{normalized, parse_policy};
 use super::resource_policy::{self, ALL_RIGHTS};
 use super::table_description::{Table, Totals, configure_request, describe_request};
 use super::table_reader::Settling;
@@ -28,7 +28,7 @@ use super::throughput::Requested;
 use super::{Context, Next, Operation, Parsed, vector_definition};
 use crate::auth::{AccessCommand, Resource, Right};
 use crate::error::{Error, Exception, Result};
-use crate::json::Params;
+use crate::json::{Document, Params, Style};
 use crate::native::{self, NativeReply, unreadable};
 
 /// DynamoDB's default quota of read units, and of write units, for one table.
@@ -228,7 +228,7 @@ fn with_policy(params: &mut Params<'_>, allows_unused: bool) -> Parsed {
     let policy = params.text("ResourcePolicy")?.map(|it| it.into_owned());
     let create = read_with(params, allows_unused)?;
     policy.as_deref().map(|it| parse_policy(it, false)).transpose()?;
-    Ok(Box::new(Create { policy, ..create }))
+    Ok(Box::new(Create { policy: policy.map(normalized), ..create }))
 }
 
 pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
@@ -240,9 +240,11 @@ pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
 /// # Errors
 /// The message with which the API would reject the request, or the name of a member that it would ignore.
 pub fn table_from_json(body: &[u8]) -> std::result::Result<(KeySchema, TableSettings), String> {
-    let mut params = Params::of_body(body).map_err(|it| it.message)?;
+    let document = Document::of_body(body).map_err(|it| it.message)?;
+    let params = Params::new(document.root(), Style::of("CreateTable"));
+    let mut params = params.map_err(|it| it.message)?;
     let Create { schema, settings, .. } = read(&mut params).map_err(|it| it.message)?;
-    match params.into_ignored().first() {
+    match params.into_notes().1.first() {
         Some(name) => Err(format!("{name} is no parameter of CreateTable")),
         None => Ok((schema, settings)),
     }

@@ -29,7 +29,8 @@ const STREAM_ACTIONS: [Action; 9] = [
     Action::ListTagsOfResource,
 ];
 /// Condition keys that begin like this say who the caller is, or where it is.
-const CALLER_KEYS: [&str; 3] = ["aws:principal", "aws:source", "aws:user"];
+const CALLER_KEYS: [&str; 4] =
+    ["aws:principalarn", "aws:principaltag/", "aws:sourceip", "aws:user"];
 
 /// The elements of a list. Any other value stands for the list of only itself.
 fn elements(value: &Value) -> &[Value] {
@@ -60,7 +61,7 @@ pub(super) fn parse_policy(text: &str, is_stream: bool) -> Result<Policy> {
         if is_public(statement) {
             return Err(invalid(
                 "Resource-based policy grants unbounded access in one or more nodes. Name the principals, or add a \
-                 condition on the caller, such as aws:PrincipalAccount"
+                 condition on the caller, such as aws:PrincipalArn"
                     .to_owned(),
             ));
         }
@@ -89,7 +90,7 @@ fn is_public(statement: &Value) -> bool {
         && !members(&statement["Condition"]).any(confines)
 }
 
-/// A stored policy without spaces, with a `Version`, with its elements in a fixed order, and without lists of one value.
+/// A valid policy without spaces, with a `Version`, with its elements in a fixed order, and without lists of one value.
 pub(super) fn normalized(text: String) -> String {
     fn unwrapped(value: &Value) -> Value {
         match elements(value) {
@@ -108,5 +109,6 @@ pub(super) fn normalized(text: String) -> String {
         Vec::from_iter(elements(&document["Statement"]).iter().map(statement)).join(",");
     let version = document.get("Version").cloned().unwrap_or(json!("2008-10-17"));
     let id = document.get("Id").map(|it| format!(r#""Id":{it},"#)).unwrap_or_default();
-    format!(r#"{{"Version":{version},{id}"Statement":[{statements}]}}"#)
+    let normal = format!(r#"{{"Version":{version},{id}"Statement":[{statements}]}}"#);
+    if normal.len() > POLICY_BYTES_MAX { text } else { normal }
 }

@@ -93,7 +93,8 @@ pub(super) fn put(params: &mut Params<'_>) -> Parsed {
     let expected = expected(params)?;
     let call = finish(params, Verb::Get, expected)?;
     let policy = Some(parse_policy(&text, call.resource.is_stream)?).filter(|_| !is_confirmed);
-    Ok(Box::new(PolicyCall { verb: Verb::Put(text, policy), ..call }))
+    // Putting what GetResourcePolicy has returned then makes no new revision.
+    Ok(Box::new(PolicyCall { verb: Verb::Put(normalized(text), policy), ..call }))
 }
 
 fn expected(params: &mut Params<'_>) -> Result<Option<String>> {

@@ -136,10 +136,8 @@ impl Operation for ListStreams {
         }
         match Table::from_reply(reply, &self.batch[index]) {
             Ok(table) => self.collect(context, &table, StreamClock::read(context, reply)),
-            // The table was deleted after it was listed, or has left streams.
-            Err(error)
-                if error.exception == Exception::ResourceNotFound
-                    && (self.only_table.is_none() || deleted > 0) => {}
+            // As in DynamoDB, a table that does not exist has no streams.
+            Err(error) if error.exception == Exception::ResourceNotFound => {}
             Err(error) => self.error = Some(error),
         }
         self.outstanding -= 1;

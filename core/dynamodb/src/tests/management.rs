@@ -16,6 +16,13 @@ fn described(current: &TableSettings) -> Value {
     script.reply(0, totals(0, 0, None, None)).response().1["Table"].take()
 }
 
+/// A call whose ARN has been checked against the table's replicas.
+fn by_arn(operation: &str, body: &Value) -> Script {
+    let mut script = Script::new(operation, body);
+    script.reply(0, settings(&TableSettings::default()));
+    script
+}
+
 fn admin(answer: &Value) -> NativeReply {
     reply(&AdminReply { answer: answer.to_string().as_bytes() })
 }
@@ -25,7 +32,7 @@ fn policy_is(policy: &Value) -> NativeReply {
 }
 
 #[test]
-fn only_a_table_that_is_or_was_on_demand_has_summaries_of_its_billing_mode() {
+fn a_table_that_was_never_on_demand_has_no_summaries_of_its_billing_mode() {
     let capacity = Capacity::Provisioned { read_units: 5, write_units: 5 };
     let provisioned =
         TableSettings { declared_capacity: Some(capacity), ..TableSettings::default() };
@@ -35,9 +42,6 @@ fn only_a_table_that_is_or_was_on_demand_has_summaries_of_its_billing_mode() {
         described(&on_demand)["TableThroughputModeSummary"]["TableThroughputMode"],
         "PAY_PER_REQUEST"
     );
-    let switch = json!({ "BillingMode": "PROVISIONED", "ProvisionedThroughput": units(5) });
-    let switched = stored(&change("UpdateTable", &on_demand, &switch));
-    assert_eq!(described(&switched)["BillingModeSummary"]["BillingMode"], "PROVISIONED");
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn a_stream_has_tags_of_its_own() {
     let mut current = ready(pending(current));
     let stream = format!("{ARN}/stream/{}", label(current.feature_state.streams[0].created));
     let call = |current: &TableSettings, operation, arn: &str, more: Value| {
-        let mut script = Script::new(operation, &merged(json!({ "ResourceArn": arn }), &more));
+        let mut script = by_arn(operation, &merged(json!({ "ResourceArn": arn }), &more));
         script.reply(0, settings(current));
         script
     };
@@ -132,7 +136,7 @@ fn a_new_policy_is_not_public_and_has_only_actions_of_its_resource() {
         let policy = json!({ "Statement": merged(statement, &more) }).to_string();
         Script::new("PutResourcePolicy", &json!({ "ResourceArn": arn, "Policy": policy }))
     };
-    let anyone_if = |operator: &str| json!({ "Principal": "*", "Condition": { operator: { "aws:PrincipalAccount": "000000000000" } } });
+    let anyone_if = |operator: &str| json!({ "Principal": "*", "Condition": { operator: { "aws:username": "ada" } } });
     let stream = format!("{ARN}/stream/2001-01-01T00:00:00.000");
     put(ARN, json!({ "Principal": { "AWS": ["*"] } })).assert_invalid("unbounded access");
     put(ARN, anyone_if("StringNotEquals")).assert_invalid("unbounded access");
@@ -141,14 +145,14 @@ fn a_new_policy_is_not_public_and_has_only_actions_of_its_resource() {
     put(&stream, json!({ "Action": "dynamodb:Query" }))
         .assert_invalid("does not apply to a stream");
     put(ARN, anyone_if("StringEquals")).sent();
-    put(ARN, json!({ "Principal": "*", "Effect": "Deny" })).sent();
+    put(ARN, json!({ "Principal": "*", "Effect": "Deny", "Action": "dynamodb:Scan" })).sent();
     put(&stream, json!({ "Action": "dynamodb:GetRecords" })).sent();
 }
 
 #[test]
 fn a_stored_policy_is_returned_in_a_normal_form_even_if_it_would_now_be_refused() {
     let text = r#"{ "Statement": {"Resource": ["*"], "Action": ["dynamodb:Scan", "s3:*"], "Principal": "*", "Effect": "Allow"} }"#;
-    let mut script = Script::new("GetResourcePolicy", &json!({ "ResourceArn": ARN }));
+    let mut script = by_arn("GetResourcePolicy", &json!({ "ResourceArn": ARN }));
     assert_eq!(
         script.reply(0, policy_is(&json!([text, 7]))).response().1["Policy"],
         r#"{"Version":"2008-10-17","Statement":[{"Effect":"Allow","Principal":"*","Action":["dynamodb:Scan","s3:*"],"Resource":"*"}]}"#
@@ -158,7 +162,7 @@ fn a_stored_policy_is_returned_in_a_normal_form_even_if_it_would_now_be_refused(
 #[test]
 fn deleting_a_policy_that_is_expected_to_be_absent_succeeds_only_if_it_is() {
     let delete = || {
-        Script::new(
+        by_arn(
             "DeleteResourcePolicy",
             &json!({ "ResourceArn": ARN, "ExpectedRevisionId": "NO_POLICY" }),
         )

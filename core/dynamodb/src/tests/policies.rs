@@ -389,7 +389,11 @@ fn only_a_caller_who_could_be_allowed_learns_of_a_missing_table_or_a_wrong_key()
 #[test]
 fn a_resource_policy_needs_all_rights_and_must_not_lock_its_author_out() {
     let text = |effect: &str| {
-        document(json!({ "Effect": effect, "Principal": "*", "Action": "*", "Resource": "*" })).text
+        let principal = json!({ "AWS": if effect == "Allow" { "000000000000" } else { "*" } });
+        document(
+            json!({ "Effect": effect, "Principal": principal, "Action": "*", "Resource": "*" }),
+        )
+        .text
     };
     let with_rights = |[read, write, admin]: [&str; 3]| {
         let mut key = app(&[read]);

@@ -565,7 +565,7 @@ fn streams_are_listed_in_pages_across_many_tables() {
         world.call("ListStreams", &json!({ "TableName": "table-45" }))["Streams"],
         json!(all[2..4])
     );
-    assert_error(&world.call("ListStreams", &json!({ "TableName": "absent" })), "ResourceNotFound");
+    assert_eq!(world.call("ListStreams", &json!({ "TableName": "absent" }))["Streams"], json!([]));
 }
 
 #[test]

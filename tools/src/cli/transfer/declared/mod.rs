@@ -161,7 +161,8 @@ fn read_file(
     let (mut input, mut text) = (Input::new(file.to_owned()).open()?, String::new());
     while input.read(&mut text, |it| Lines::FIRST.after(it).current)? {}
     let invalid = |problem: String| usage(format!("{}: {problem}", file.display()));
-    let documents = match text.trim_start().starts_with(['{', '[']) {
+    let is_json = file.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
+    let documents = match is_json || text.trim_start().starts_with(['{', '[']) {
         true => {
             let values = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
             values.collect::<Result<_, _>>().map_err(|it| format!("invalid JSON: {it}"))

@@ -11,7 +11,11 @@ const DEPTH_MAX: usize = 100;
 
 /// The text's documents.
 pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
-    Reader { parser: Parser::new_from_str(text), anchors: HashMap::new(), line: 1 }.values(0)
+    let read = |text: &str| {
+        Reader { parser: Parser::new_from_str(text), anchors: HashMap::new(), line: 1 }.values(0)
+    };
+    // Templates often have `!Join [-, …]`, which CloudFormation accepts and YAML 1.2 does not.
+    read(text).or_else(|_| read(&text.replace("[-,", "['-',").replace("[ -,", "['-',")))
 }
 
 struct Reader<'t> {
