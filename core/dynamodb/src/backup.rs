@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 pub use crate::index_choice::{ChosenIndex, IndexChoice};
 use crate::transfer::{Direction, Place, Transfer, TransferAction};
 
-/// Among the messages of [`BackupFault::BackupInUse`], these words mark the one for which DynamoDB has a sentence.
-pub const BEING_RESTORED: &str = "is being restored to table";
-
 /// What a router asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupCall {

@@ -4,9 +4,7 @@ use forebay_core::message::{AdminRequest, ArchivedAdminReply, ErrorCode, Kind};
 use serde::{Deserialize, Serialize};
 
 use super::Next;
-use crate::backup::{
-    BEING_RESTORED, BackupAction, BackupCall, BackupError, BackupFault, BackupResult,
-};
+use crate::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 use crate::error::{Error, Exception, Result, capitalized};
 use crate::native::{NativeReply, NativeRequest, unreadable};
 
@@ -60,9 +58,6 @@ pub(super) fn about_backup(error: BackupError, arn: &str) -> Error {
     let message = match error.fault {
         BackupFault::NoBackup => {
             format!("Backup not found: {arn}. {}", capitalized(&error.message))
-        }
-        BackupFault::BackupInUse if error.message.contains(BEING_RESTORED) => {
-            format!("Backup is being used to restore table: {arn}. {}", capitalized(&error.message))
         }
         _ => error.message.clone(),
     };

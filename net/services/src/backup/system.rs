@@ -59,10 +59,7 @@ fn of_call(error: &CallError) -> BackupError {
         Some(ErrorCode::DiskFull) => BackupFault::DiskFull,
         _ => BackupFault::Unavailable,
     };
-    // These two are about the request, so the address of the node that has rejected it tells its sender nothing.
-    let is_lasting = matches!(fault, BackupFault::TableExists | BackupFault::Invalid);
-    let cause = error.message.split_once(" rejected the request: ").filter(|_| is_lasting);
-    BackupError::new(fault, cause.map_or(&*error.message, |it| it.1))
+    BackupError::new(fault, error.to_string())
 }
 
 pub(super) fn unexpected() -> BackupError {

@@ -1,3 +1,5 @@
+//! Reading tables and their items from files.
+
 use forebay_core::admission::Capacity;
 use forebay_core::table::{KeyType, StreamView};
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use forebay_archive::Definition;
 use forebay_core::table::Restore;
-use forebay_dynamodb::backup::{BEING_RESTORED, BackupError, BackupFault};
+use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, RestoreCommand, StoredJob};
 use serde::{Deserialize, Serialize};
 
@@ -194,7 +194,7 @@ impl SystemClient {
         let jobs = self.ask(RestoreCommand::List).await?.jobs;
         let Some(StoredJob { name, .. }) = jobs.iter().find(reads) else { return Ok(()) };
         let message = format!(
-            "backup {backup} {BEING_RESTORED} {name}; wait until that table is active, or delete it"
+            "backup {backup} is being restored to table {name}; wait until that table is active, or delete it"
         );
         Err(BackupError::new(BackupFault::BackupInUse, message))
     }
