@@ -61,7 +61,9 @@ async fn a_copy_at_a_dead_nodes_address_gets_no_write_of_routers_clients_or_comm
         put_patiently(table, &item(number)).await;
     }
     let (id, address) = (id.to_string(), taken.to_string());
-    for command in [&["delete", "orders", "k1", "--node"][..], &["admin", "finish-upgrade"]] {
+    for command in
+        [&["delete", "orders", "k1", "--node"][..], &["admin", "finish-upgrade", "--node"]]
+    {
         let words = [&["--expect-cluster", &id], command, &[&address]].concat();
         refused(&words, 18, &["belongs to another cluster"]);
     }

@@ -44,7 +44,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     nodes.admin(&["keys", "create", "app", "--read", "*", "--node", &native]);
     nodes.admin(&["table", "--node", &native, "ledger", "--on-demand"]);
     let settings = |nodes: &Nodes| {
-        [&["keys", "list", "--node", &native][..], &["table", &native, "ledger"]]
+        [&["keys", "list", "--node", &native][..], &["table", "--node", &native, "ledger"]]
             .map(|words| stdout(&nodes.admin(words)))
     };
     let before = settings(&nodes);

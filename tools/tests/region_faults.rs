@@ -178,7 +178,6 @@ fn a_region_of_the_last_release_is_drained_and_its_settings_are_reported() {
     let (eu, us) = (start(dir.path(), "eu"), Node::spawn(old));
     make_global(&eu, &us);
     well(&us, "ttl things expires");
-    // Regions share their settings from cluster version 13 on.
     wait_for("reported or shared", || {
         well(&eu, "replicas list things").contains("us differs in TTL")
             || well(&eu, "ttl things").contains("expires")

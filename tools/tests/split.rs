@@ -289,7 +289,7 @@ async fn the_largest_partition_is_found_right_after_a_split_and_one_item_is_enou
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_divided_is_refused_by_name_and_a_deletion_takes_all_halves() {
+async fn an_impossible_split_fails_with_its_cause_and_a_deletion_removes_all_partitions() {
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
@@ -299,10 +299,10 @@ async fn what_cannot_be_divided_is_refused_by_name_and_a_deletion_takes_all_halv
     for n in 0..50 {
         put_patiently(&table, &Item::new().with("id", format!("user-{n}"))).await;
     }
-    refused(&nodes, &[&node, "--table", "nobody"], "no table nobody");
+    refused(&nodes, &["--node", &node, "--table", "nobody"], "no table nobody");
     refused(
         &nodes,
-        &[&node, "--table", "users", "--at", "ada", "7"],
+        &["--node", &node, "--table", "users", "--at", "ada", "7"],
         "the key of table users is id",
     );
     let cut = split_somewhere(&nodes, "users", (0..20).map(|n| format!("user-{n}")));

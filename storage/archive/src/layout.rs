@@ -20,7 +20,7 @@
 //! | `claims/NUMBER-TOKEN-TIME` | empty; shows which history writes to the folder. Since cluster version 13 | every writer |
 //! | `table-lists/NAME` | the cluster's tables; the newest counts. In place of a time, the name has twice a claim's number, plus one if the list is outdated. Since cluster version 13 | every writer |
 //! | `access-list/NAME` | all access keys with the policies, roles and issuers, always encrypted, and named like the next. Since cluster version 17 |
-//! | `access-keys/NAME` | the access keys, always encrypted; the newest counts. In place of a time, the name has their revision. Since cluster version 13 | maintenance |
+//! | `access-keys/NAME` | the access keys of an archive without an access list, always encrypted; the newest counts. In place of a time, the name has their revision. Since cluster version 13 | maintenance |
 //! | `rights/NAME` | the restricted and revoked certificates, named likewise. Since cluster version 13 | the system group's leader |
 //! | `audit/changes/NAME`, `audit/refusals/NAME` | a JSON array of audit records. In place of a time, the name has the last one's sequence number. Since cluster version 13 | the system group's leader |
 //! | `requests/KEY` | asks the pumps for a new base or a temporary run, or a node for a verification | maintenance, verification, backups |

@@ -87,6 +87,8 @@ pub struct ClusterNode {
     directories: Vec<PathBuf>,
     locator: Option<Receiver<Result<Update, Failure>>>,
     accepts_copy: bool,
+    /// How long the start waits for peers' newer lists.
+    start_wait: Duration,
     /// Begins when the shards have recovered, and then runs as `checking`.
     second_check: Option<split_brain::Check>,
     checking: Option<JoinHandle<Result<(), Failure>>>,
@@ -252,6 +254,7 @@ pub fn listen(config: NodeConfig, directory: DataDirectory) -> Result<ClusterNod
         notifier: None,
         locator: None,
         accepts_copy: config.accept_copy,
+        start_wait: locate::START_WAIT,
     };
     if is_recovered || is_migrated {
         member.write()?;
@@ -377,6 +380,7 @@ impl ClusterNode {
     pub fn adopt(&mut self, joined: Joined) -> Result<(), Failure> {
         // The check would contact the former addresses, which other processes may have now.
         self.second_check = None;
+        self.start_wait = Duration::ZERO;
         self.store(joined).and_then(|()| self.apply_topology())
     }
 
@@ -399,7 +403,8 @@ impl ClusterNode {
             }
             if self.locator.is_none() {
                 let setup = Setup { accepts_copy: self.accepts_copy, is_direct: *is_direct };
-                self.locator = Some(locate::start(&mut self.node, topology, setup));
+                self.locator =
+                    Some(locate::start(&mut self.node, topology, setup, self.start_wait));
             }
             self.node.set_topology(&Arc::new(topology.clone()), !bootstrapped)?;
             if self.notifier.is_none() {

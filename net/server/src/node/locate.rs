@@ -26,7 +26,7 @@ const NAME_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a step waits for unresponsive addresses.
 const STEP_WAIT: Duration = Duration::from_secs(2);
 /// How long they delay a node's start.
-const START_WAIT: Duration = Duration::from_millis(300);
+pub(super) const START_WAIT: Duration = Duration::from_millis(300);
 /// An obstacle that ends sooner is not logged.
 const QUIET: Duration = Duration::from_secs(3);
 
@@ -43,10 +43,11 @@ pub(super) fn start(
     node: &mut Node,
     list: &Topology,
     setup: Setup,
+    start_wait: Duration,
 ) -> Receiver<Result<Update, Failure>> {
     let (updates, received) = channel();
     let shards = Vec::from_iter(node.native_addrs().into_iter().map(address::local));
-    let mut network = Network { shards, wait: START_WAIT };
+    let mut network = Network { shards, wait: start_wait };
     let configured = node.topology_node().expect("it is configured for a cluster");
     let mut locator = Locator::new(setup, list, &configured, &mut network);
     node.hold(locator.is_held());

@@ -5,7 +5,7 @@
 //! | what travels | the key ranges that differ | all items, as of one slot |
 //! | the old state | is updated in place | stays complete until the new one is durable |
 //! | the logs | need to keep nothing | must keep everything after the snapshot's slot |
-//! | used | from cluster version 7 on | before, and while the group may need the old state |
+//! | used | normally | while the group may need the old state |
 //!
 //! While the group may need a member's old state, no log is trimmed past it, so trimming cannot overtake a
 //! snapshot.

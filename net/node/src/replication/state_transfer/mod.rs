@@ -10,7 +10,7 @@
 //! ```
 //!
 //! # Methods
-//! From cluster version 7 on a member without a complete state is *rebuilt* while it follows the log, which no
+//! A member without a complete state is *rebuilt* while it follows the log, which no
 //! amount of writes can overtake. A storage replica gives up its state for that only when its group no longer needs
 //! it (module `demotion`). Until then it fetches a *snapshot*, and so does a member that cannot follow the log. The
 //! store's module `state_transfer` compares the two.
