@@ -108,7 +108,7 @@ fn the_latest_time_keeps_up_with_timestamps_in_the_future_and_skipped_times_are_
         setup.write_for(3000).await;
         assert_eq!(setup.paths("/skipped/"), recorded);
     };
-    setup.run(async |_| beside(maintenance.run(), test).await);
+    setup.run(async |_| beside(setup.maintain(&maintenance), test).await);
 }
 
 #[test]

@@ -20,7 +20,7 @@ async fn index(setup: &Setup) {
         MaintenanceOptions { verify_interval: Duration::MAX, ..MaintenanceOptions::default() };
     verify(&setup.archive, TABLE, STORE).await.unwrap();
     let maintenance = Maintenance::new(setup.archive.clone(), setup.client(0..NODES), options);
-    beside(maintenance.run(), setup.world.pause(1000)).await;
+    beside(setup.maintain(&maintenance), setup.world.pause(1000)).await;
     assert_eq!((maintenance.statuses().len(), maintenance.last_error()), (1, None));
 }
 
@@ -54,6 +54,8 @@ fn a_lost_segment_fails_restores_after_it_and_leads_to_a_new_base() {
                 let (before, segment, after) = archive_some(&setup).await;
                 if is_indexed {
                     index(&setup).await;
+                } else {
+                    setup.world.objects.contents().retain(|path, _| !path.contains("/outlines/"));
                 }
                 corrupt(&setup, &segment);
                 setup.restore(before).await.unwrap();

@@ -11,7 +11,7 @@ use super::*;
 const RETENTION: Duration = Duration::from_secs(8);
 
 /// Odd seeds also stop runs, which leaves gaps. Every other pair of seeds has transactions, and every other four
-/// have idle periods. Two seeds of five also use ranges. Returns the objects at the end.
+/// have idle periods. Two seeds of five also restore by ranges. Returns the objects at the end.
 fn history(seed: u64) -> Vec<String> {
     let (mut setup, has_stops) = (Setup::new(seed), seed % 2 == 1);
     println!("seed {seed}");
@@ -43,9 +43,8 @@ fn history(seed: u64) -> Vec<String> {
     });
     let has_ranges = [1, 2].contains(&(seed % 5));
     let ranges = async {
-        if has_ranges {
-            join(setup.take_tasks(), Box::pin(check_ranges(&setup))).await;
-        }
+        let check = has_ranges.then(|| Box::pin(check_ranges(&setup)));
+        join(setup.take_tasks(), join_all(check)).await;
     };
     let background = join4(join_all(pumps), maintain(), maintain(), ranges);
     world.block_on(beside(background, async {
@@ -64,10 +63,9 @@ fn history(seed: u64) -> Vec<String> {
         world.fault_percent.set(0);
         world.is_store_down.set(false);
         setup.model.set_archive_disabled(false);
-        setup.write_for(4000).await;
+        // The faults make a job with many tasks outlast the history.
+        setup.write_for(24_000).await;
         if has_ranges {
-            // The faults make a job with many tasks outlast the history.
-            setup.write_for(20_000).await;
             let (time, expired) = (setup.settle().await, setup.paths("/expired/"));
             if let Err(error) = setup.restore_by_ranges(time).await {
                 // This restore pins no snapshot, so retention may delete the one that it reads.

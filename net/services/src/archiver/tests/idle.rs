@@ -47,9 +47,13 @@ fn idle_cost(tables: u64) -> [u64; 2] {
     let mut cost = [0; 2];
     let measure = async {
         let is_verified = |it: &&TableStatus| it.verification.is_some();
-        while maintenance.statuses().iter().filter(is_verified).count() < tables as usize {
-            world.pause(10_000).await;
-        }
+        let verified = async {
+            while maintenance.statuses().iter().filter(is_verified).count() < tables as usize {
+                world.pause(10_000).await;
+            }
+        };
+        // The workers' polls would count as the pumps' requests.
+        beside(setup.take_tasks(), verified).await;
         world.pause(10_000).await;
         let own_objects = setup.paths("/tables/");
         let counters = [&world.store_requests, &model.work];
@@ -104,7 +108,7 @@ fn a_write_wakes_an_idle_table_and_every_second_stays_restorable() {
         setup.rest().await;
         assert_eq!(maintenance.statuses().remove(0).verification.unwrap().compared_partitions, 2);
     };
-    setup.run(async |_| beside(maintenance.run(), test).await);
+    setup.run(async |_| beside(setup.maintain(&maintenance), test).await);
 }
 
 #[test]
@@ -174,7 +178,7 @@ fn idle_times_before_a_gap_stay_restorable_for_the_retention_period_and_no_longe
             assert_eq!(setup.paths(folder), [""; 0]);
         }
     };
-    setup.run(async |_| beside(maintenance.run(), test).await);
+    setup.run(async |_| beside(setup.maintain(&maintenance), test).await);
 }
 
 #[test]

@@ -23,6 +23,11 @@ impl Setup {
         join_all((0..NODES).map(serve)).await;
     }
 
+    /// Runs maintenance, and the workers that take its tasks.
+    pub(super) async fn maintain(&self, maintenance: &Maintenance) {
+        join(maintenance.run(), self.take_tasks()).await;
+    }
+
     pub(super) fn run_sharing(&self, test: impl Future<Output = ()>) {
         self.run(async |_| beside(self.take_tasks(), test).await);
     }
@@ -157,7 +162,7 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
     setup.model.definition.take();
     let maintenance =
         setup.maintenance(MaintenanceOptions { retention: Duration::from_secs(1), ..brisk() });
-    world.block_on(beside(join(setup.take_tasks(), maintenance.run()), async {
+    world.block_on(beside(setup.maintain(&maintenance), async {
         world.pause(20_000).await;
         let [pin] = &maintenance.pins()[..] else { panic!() };
         assert!(

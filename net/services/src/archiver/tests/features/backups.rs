@@ -140,7 +140,7 @@ fn a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs() {
         world.pause(ROUNDS_MILLIS).await;
         assert_eq!(setup.paths(&backup.id), [""; 0]);
     };
-    setup.run(async |_| beside(maintenance.run(), test).await);
+    setup.run(async |_| beside(setup.maintain(&maintenance), test).await);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_pinned_backup_keeps_its_pin_while_its_manifests_are_away() {
         let (backup, _) = setup.pin(setup.write_and_snapshot().await).await;
         let (manifests, maintenance) =
             (setup.take_objects("/backups/"), setup.maintenance(brisk()));
-        beside(maintenance.run(), setup.world.pause(ROUNDS_MILLIS)).await;
+        beside(setup.maintain(&maintenance), setup.world.pause(ROUNDS_MILLIS)).await;
         assert_eq!(maintenance.unexplained_backups(), [&*backup.id]);
         setup.world.objects.contents().extend(manifests);
         assert_eq!(setup.defect(&backup).await, None);

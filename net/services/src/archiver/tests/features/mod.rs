@@ -100,7 +100,7 @@ fn status_and_restores_read_only_the_segments_since_the_index_and_the_snapshot()
     };
     setup.run(async |_| {
         let maintenance = Maintenance::new(setup.archive.clone(), setup.client(0..NODES), options);
-        let time = beside(maintenance.run(), setup.write_for(60_000)).await;
+        let time = beside(setup.maintain(&maintenance), setup.write_for(60_000)).await;
         setup.world.segment_gets.set(0);
         let status = setup.archive.status(&setup.table().await).await.unwrap();
         for time in [time - 40_000_000, time - 2_000_000] {
@@ -144,7 +144,7 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
         ..MaintenanceOptions::default()
     };
     let maintenance = Maintenance::new(archive.clone(), setup.client(0..3), options);
-    world.block_on(beside(maintenance.run(), async {
+    world.block_on(beside(setup.maintain(&maintenance), async {
         world.pause(20_000).await;
         assert!(setup.table().await.deleted_micros.is_some());
         // By the other nodes' clocks, the retention period has not passed.
@@ -160,7 +160,11 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
             assert_eq!(backup.table.definition, model::definition());
             setup.compare(&backup.replay(archive).unwrap()).await.unwrap();
         }
-        let chunk = setup.paths(&format!("chunks/{}", backups[0].id)).pop().unwrap();
+        let chunk = setup
+            .paths(&format!("chunks/{}", backups[0].id))
+            .into_iter()
+            .rfind(|it| it.ends_with("/00000000"))
+            .unwrap();
         world.objects.contents().remove(&chunk);
         assert!(backups[0].verify(archive).await.unwrap_err().to_string().contains(&chunk));
         archive.backups_of(TABLE.cluster).delete(&backups[0].id).await.unwrap();
