@@ -76,6 +76,8 @@ const READS_TEXT: &[(&str, &str)] = &[
     ("bench/src/fleet/ports.rs", "the output of any store's process"),
     ("bench/src/generator/slots.rs", "any store's error for a full disk"),
     ("core/dynamodb/src/auth/explain.rs", "the name of an action, not an error"),
+    ("core/dynamodb/src/operations/names.rs", "completes the wording of its own message"),
+    ("core/dynamodb/src/partiql/literal.rs", "finds the text that an error is about"),
     ("core/src/vector/schema.rs", "a stored schema, not an error"),
     ("net/server/src/logging/line.rs", "does not log a value twice"),
     ("tools/simulator/src/losses/backups.rs", "tests the advice in a message"),
@@ -483,7 +485,7 @@ fn arrows_between_crates_point_down() {
 
 #[test]
 fn imports_between_the_folders_of_the_binary_point_down() {
-    let layers = ["cli", "dev", "copy", "trigger", "api", "common"];
+    let layers = ["dev", "cli", "copy", "trigger", "api", "common"];
     let (sources, mut findings) = (sources(), Vec::new());
     for (index, layer) in layers.iter().enumerate() {
         let folder = format!("tools/src/{layer}/");

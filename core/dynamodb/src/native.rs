@@ -213,8 +213,7 @@ pub(crate) fn exception(
         ErrorCode::UnknownTable => return Error::not_found(),
         ErrorCode::ConditionFailed => return condition_failed(item),
         ErrorCode::ItemTooLarge => return Error::update_too_large(),
-        // No code or cause tells this fault of an update from others.
-        _ if message.ends_with(&forebay_core::item::ItemError::TooDeep.to_string()) => {
+        _ if cause == ErrorCause::TooDeep => {
             return Error::validation("Nesting Levels have exceeded supported limits");
         }
         ErrorCode::Overloaded if cause == ErrorCause::Conflict => return conflict(),

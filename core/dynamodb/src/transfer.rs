@@ -42,7 +42,7 @@ pub enum TransferAction {
     Cancel(String),
     /// Looks for an export at the request's place. The reply has a [`Place`].
     Inspect(Box<TransferRequest>),
-    /// An action that requires cluster version 15.
+    /// The same as the inner action. The commands and routers of release 0.5.0 send it.
     Gated(Box<TransferAction>),
     /// Lists transfers, the newest first.
     List {

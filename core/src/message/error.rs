@@ -154,13 +154,17 @@ pub enum ErrorCause {
     CommandDeferred,
     /// An admin command has changed nothing, and sending it again will not help.
     CommandRejected,
+    /// An item's values are nested too deeply.
+    TooDeep,
+    /// An item is larger than its limit.
+    TooLarge,
 }
 
 impl ErrorCause {
     /// The cause with this number; `Other` if this binary does not know it.
     pub(super) fn from_wire(number: u8) -> ErrorCause {
         use ErrorCause::*;
-        const ALL: [ErrorCause; 17] = [
+        const ALL: [ErrorCause; 19] = [
             Other,
             Conflict,
             Throttled,
@@ -178,6 +182,8 @@ impl ErrorCause {
             Unresolved,
             CommandDeferred,
             CommandRejected,
+            TooDeep,
+            TooLarge,
         ];
         ALL.get(usize::from(number)).copied().unwrap_or(Other)
     }

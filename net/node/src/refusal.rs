@@ -223,7 +223,12 @@ impl From<Refused> for Refusal {
 
 impl From<ItemError> for Refusal {
     fn from(error: ItemError) -> Refusal {
-        Refusal::new(ErrorCode::from(&error), error.to_string())
+        let cause = match error {
+            ItemError::TooDeep => ErrorCause::TooDeep,
+            ItemError::TooLarge { .. } => ErrorCause::TooLarge,
+            _ => ErrorCause::Other,
+        };
+        Refusal::new(ErrorCode::from(&error), error.to_string()).because(cause)
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use forebay_core::item::{Container, ContainerWriter, ItemError, Number, NumberError, ValueRef};
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, NESTING_DEPTH_MAX, OPERAND_NESTING_DEPTH_MAX};
+use forebay_core::message::ErrorCause;
 
 use super::{Raw, parse};
 use crate::error::{Error, Result, capitalized};
@@ -39,7 +40,7 @@ pub(crate) fn decode_operand(raw: Raw<'_>) -> Result<Vec<u8>> {
 
 /// Whether decoding failed for an item's size.
 pub(crate) fn is_too_large(error: &Error) -> bool {
-    error.message == TOO_LARGE
+    error.cause == ErrorCause::TooLarge
 }
 
 struct Decoder<'a> {
@@ -274,7 +275,7 @@ fn no_type() -> Error {
 }
 
 fn too_large() -> Error {
-    Error::validation(TOO_LARGE)
+    Error { cause: ErrorCause::TooLarge, ..Error::validation(TOO_LARGE) }
 }
 
 impl From<ItemError> for Error {

@@ -163,14 +163,6 @@ impl ContinuousBackups {
             }
             Stage::Describing => {
                 let table = Table::from_reply(reply, &self.name)?;
-                // An older leader drops the period.
-                let stored = table.settings.extended.as_ref().and_then(|it| it.recovery_days);
-                if stored.is_none() && self.wanted.is_some_and(|it| it.days.is_some()) {
-                    return Err(Error::validation(
-                        "Recovery is enabled, but a RecoveryPeriodInDays by table requires cluster version 15. Run \
-                         `forebay admin finish-upgrade`",
-                    ));
-                }
                 let description = self.description(&table, context);
                 return Ok(Next::json(&json!({ "ContinuousBackupsDescription": description })));
             }

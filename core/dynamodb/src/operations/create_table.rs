@@ -482,9 +482,6 @@ impl Operation for Create {
                 return Ok(pause);
             }
             let table = settling.table();
-            if self.settings.extended.is_some() {
-                table.check_extended()?;
-            }
             return Ok(created(table, context));
         }
         if reply.error_code() == Some(ErrorCode::TableExists) {

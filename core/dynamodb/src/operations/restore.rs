@@ -193,9 +193,6 @@ impl Operation for Restore {
             },
             Stage::Describing => {
                 let mut table = Table::from_reply(reply, name)?;
-                if self.target.on_demand_max.iter().flatten().any(|units| *units > 0) {
-                    table.check_extended()?;
-                }
                 // The restore of a small table may be complete already, while some routers do not serve the table
                 // yet. A client that saw the status ACTIVE could then fail at such a router. Only DescribeTable checks
                 // that the routers serve the table, so this response always reports CREATING.

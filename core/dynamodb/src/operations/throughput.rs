@@ -141,18 +141,6 @@ impl Requested {
 }
 
 impl Table {
-    /// Checks a table for which extended settings were just sent. In a rolling upgrade, an older leader drops them.
-    pub(super) fn check_extended(&self) -> Result<()> {
-        if self.settings.extended.is_some() {
-            return Ok(());
-        }
-        Err(Error::validation(format!(
-            "{ON_DEMAND} and {WARM} require cluster version 13. The rest of the request took effect on table {}. Run \
-             `forebay admin finish-upgrade`, and then set them with UpdateTable",
-            self.record.name
-        )))
-    }
-
     /// Adds both settings to the description of an index, or of the table. Terraform waits for the warm one's status.
     pub(super) fn describe_limits(
         &self,

@@ -59,7 +59,7 @@ pub(super) trait Change: Debug + Send + 'static {
 #[derive(Debug)]
 enum Stage {
     Reading,
-    Storing { changes_features: bool, is_extended: bool },
+    Storing { changes_features: bool },
     Settling(Box<Settling>),
     Counting,
 }
@@ -90,10 +90,7 @@ impl<C: Change> Modify<C> {
             settings.set_kms_key(arn);
         }
         settings.revision += 1;
-        self.stage = Stage::Storing {
-            changes_features: settings.features != before,
-            is_extended: settings.extended.is_some(),
-        };
+        self.stage = Stage::Storing { changes_features: settings.features != before };
         Ok(configure_request(
             ConfigureTarget::Existing(record.id.0),
             &settings,
@@ -163,11 +160,8 @@ impl<C: Change> Operation for Modify<C> {
                     )),
                 }
             }
-            Stage::Storing { changes_features, is_extended } => {
+            Stage::Storing { changes_features } => {
                 let table = Table::from_reply(reply, &self.name)?;
-                if *is_extended {
-                    table.check_extended()?;
-                }
                 if !*changes_features || table.is_settled() {
                     return Ok(self.finish(context, table));
                 }

@@ -50,13 +50,3 @@ fn production_neither_accepts_nor_describes_encryption() {
     let (status, body) = script.reply(0, totals(0, 0, None, None)).response();
     assert_eq!((status, body["Table"].get("SSEDescription")), (200, None));
 }
-
-#[test]
-fn a_maximum_that_an_older_leader_drops_is_an_error() {
-    let maximum = json!({ "OnDemandThroughput": { "MaxReadRequestUnits": 5 } });
-    let (plain, mut creation) = (TableSettings::default(), create(&maximum));
-    creation.reply(0, table_reply());
-    for mut script in [creation, change("UpdateTable", &plain, &maximum)] {
-        script.reply(0, replies::settings(&plain)).assert_invalid("require cluster version 13");
-    }
-}
