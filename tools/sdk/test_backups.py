@@ -1,5 +1,6 @@
 """Backups and point-in-time recovery, against `forebay dev --archive`."""
 
+import contextlib
 import functools
 import json
 import shutil
@@ -126,6 +127,20 @@ class WithArchive(Case):
         restore, maximum = self.client.restore_table_to_point_in_time, {"MaxReadRequestUnits": 7}
         self.fails("ValidationException", "BillingModeOverride", restore, **names, OnDemandThroughputOverride=maximum)
 
+    def test_a_restore_to_a_time_that_has_just_passed_waits_for_the_archive(self):
+        self.client.create_table(**definition("recent"))
+        wait_for(lambda: "EarliestRestorableDateTime" in self.recovery("recent"))
+        self.put("recent", "a")
+        written = int(time.time()) + 1
+        time.sleep(written + 0.1 - time.time())
+        restore = functools.partial(self.client.restore_table_to_point_in_time, SourceTableName="recent", TargetTableName="just-now")
+        for _ in range(5):
+            # One attempt waits for less than the archive's interval, and SDKs retry this error.
+            with contextlib.suppress(self.client.exceptions.InternalServerError):
+                restore(RestoreDateTime=written)
+                break
+        self.assertEqual(self.restored_keys("just-now"), ["a"])
+
     def test_a_table_is_restored_to_a_time_between_two_writes(self):
         tags = [{"Key": "team", "Value": "shop"}]
         source = self.client.create_table(**definition("orders", Tags=tags))["TableDescription"]["TableArn"]
@@ -140,6 +155,7 @@ class WithArchive(Case):
         restore = functools.partial(self.client.restore_table_to_point_in_time, SourceTableName="orders")
         self.fails("InvalidRestoreTimeException", "must be within EarliestRestorableDateTime", restore, TargetTableName="early", RestoreDateTime=1)
         self.fails("TableAlreadyExistsException", "orders", restore, TargetTableName="orders", RestoreDateTime=between)
+        self.fails("TableAlreadyExistsException", "orders", restore, TargetTableName="orders", RestoreDateTime=1)
         self.fails("ValidationException", "Either one of", restore, TargetTableName="never")
         self.fails(
             "TableNotFoundException", "absent", restore, SourceTableName="absent", TargetTableName="never", RestoreDateTime=1

@@ -119,10 +119,21 @@ class Init(Case):
         self.reset()
         self.assertEqual(len(self.contents()["users"]), 2)
 
+    def test_a_restart_creates_a_table_again_whose_loading_was_interrupted(self):
+        self.start("--nodes", "1", "--init", self.files / "users.json")
+        self.client.delete_item(TableName="users", Key={"pk": {"S": "bob"}})
+        self.dev.kill()
+        [marker] = Path(self.dev.directory).glob("**/unfinished-tables")
+        marker.write_text("users\n")
+        self.dev.start()
+        self.client = self.dev.client
+        self.assertEqual(len(self.contents()["users"]), 2)
+
     def test_the_command_creates_the_same_tables_and_none_if_a_value_needs_a_stack(self):
         self.start("--nodes", "1")
         create = lambda *more: forebay("tables", "create", "--from", self.files, "--node", self.dev.node, *more)
         self.assertIn("resource Orders: TableName: AWS::StackName needs a deployed stack", create().stderr)
+        self.assertIn("no template has the parameter stage", create(*STACK, "--parameter", "stage=test").stderr)
         self.assertEqual(self.contents(), {})
         for _ in range(2):
             self.assertEqual((result := create(*STACK)).returncode, 0, result.stderr)

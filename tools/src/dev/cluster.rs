@@ -155,6 +155,12 @@ pub(crate) fn refuse_recovered(data: &Path, configs: &[NodeConfig]) -> Result<()
     };
     let Some(config) = configs.iter().find(recovered) else { return Ok(()) };
     let shown = config.data_dir.display();
+    if own.is_none() && config.data_dir != data {
+        return Err(bad_file(
+            data,
+            &format!("it is missing, although {shown} belongs to a cluster"),
+        ));
+    }
     let message = format!(
         "`forebay recover` moved {shown} into a new cluster; run it with `forebay node`, or use \
          `forebay recover --undo {shown}` if it has not run since"
@@ -189,6 +195,14 @@ impl DevNode {
             State::Running(node) => Some(node),
             _ => None,
         }
+    }
+
+    /// Begins to stop the node, if it runs.
+    fn stop(&mut self) {
+        self.state = match std::mem::replace(&mut self.state, State::Stopped) {
+            State::Running(node) => State::Stopping(std::thread::spawn(move || node.stop())),
+            other => other,
+        };
     }
 
     fn start(&mut self, directory: DataDirectory) -> Result<(), Failure> {
@@ -242,11 +256,7 @@ impl Cluster {
         let Some(place) = last(first).or_else(|| last(&self.nodes)) else {
             return "no node is running".to_owned();
         };
-        let dev_node = &mut self.nodes[place];
-        let State::Running(node) = std::mem::replace(&mut dev_node.state, State::Stopped) else {
-            unreachable!("just looked")
-        };
-        dev_node.state = State::Stopping(std::thread::spawn(move || node.stop()));
+        self.nodes[place].stop();
         let name = place + 1;
         format!(
             "stopping node {name}; SIGUSR2 starts it again, and `forebay admin groups` shows the \
@@ -271,7 +281,10 @@ impl Cluster {
             .and_then(|()| self.distribute_topology());
         match started {
             Ok(()) => format!("restarting node {name}"),
-            Err(failure) => format!("node {name} failed to start: {}", failure.message),
+            Err(failure) => {
+                self.nodes[place].stop();
+                format!("node {name} failed to start: {}", failure.message)
+            }
         }
     }
 }

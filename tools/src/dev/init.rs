@@ -4,6 +4,8 @@
 //! quicker than creating it again. One with a stream is always created again, so that its stream is empty.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Release};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -16,7 +18,7 @@ use forebay_dynamodb::auth::{AccessCommand, Resource};
 use forebay_net::client::{BatchWrite, Client, ClientConfig, ClientError, Table};
 use forebay_net::tls::ClientTls;
 use forebay_router::router::DevHooks;
-use forebay_server::exit::{Exit, Failure};
+use forebay_server::exit::{Exit, Failure, of_file};
 use forebay_server::node::lifecycle::Supervisor;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -62,7 +64,8 @@ pub(super) fn start(args: &Args, supervisor: Supervisor) -> Result<(Link, Superv
     let is_initialized = Arc::new(AtomicBool::new(seeds.is_empty()));
     let (Supervisor { signals, announce }, flag) = (supervisor, Arc::clone(&is_initialized));
     let (certificates, throttles) = (args.tls.then(|| certificates(&args.data)), args.throttle);
-    let mut tables = Tables { seeds, throttles, nodes: Vec::new(), certificates };
+    let unfinished = args.data.join("unfinished-tables");
+    let mut tables = Tables { seeds, throttles, nodes: Vec::new(), certificates, unfinished };
     std::thread::spawn(move || {
         for event in received {
             match event {
@@ -121,7 +124,9 @@ struct Tables {
     /// `--throttle`.
     throttles: bool,
     nodes: Vec<String>,
-    certificates: Option<std::path::PathBuf>,
+    certificates: Option<PathBuf>,
+    /// The file that names the tables that are being filled, so that a start after a kill creates them again.
+    unfinished: PathBuf,
 }
 
 impl Tables {
@@ -144,8 +149,23 @@ impl Tables {
         })
     }
 
+    fn mark_unfinished(&self, is_filled: impl Fn(&String) -> bool) -> Result<(), Failure> {
+        let names = self.seeds.iter().map(|it| &it.blueprint.name).filter(|it| is_filled(it));
+        let text = String::from_iter(names.map(|it| format!("{it}\n")));
+        fs::write(&self.unfinished, text).map_err(of_file(&self.unfinished))
+    }
+
     /// Creates the missing tables. The others have the data of an earlier start, which stays.
-    async fn initialize(&mut self, client: &Client, existing: Vec<String>) -> Result<(), Failure> {
+    async fn initialize(
+        &mut self,
+        client: &Client,
+        mut existing: Vec<String>,
+    ) -> Result<(), Failure> {
+        let unfinished = fs::read_to_string(&self.unfinished).unwrap_or_default();
+        for name in existing.extract_if(.., |name| unfinished.lines().any(|it| it == name)) {
+            delete(client, &name).await.map_err(failed)?;
+        }
+        self.mark_unfinished(|name| !existing.contains(name))?;
         let throttles = self.throttles;
         all(self.seeds.iter_mut().map(async |seed| {
             let name = seed.blueprint.name.clone();
@@ -156,8 +176,6 @@ impl Tables {
                 return Ok(());
             }
             if let Err(failure) = seed.create(client, throttles).await {
-                // Otherwise the next start would take it for complete.
-                let _ = delete(client, &name).await;
                 return Err(Failure::new(
                     failure.exit,
                     format!("--init: table {name}: {}", failure.message),
@@ -169,10 +187,18 @@ impl Tables {
             );
             Ok(())
         }))
-        .await
+        .await?;
+        self.mark_unfinished(|_| false)
     }
 
+    /// After an error, the caller knows that the tables are not reset, and `dev` goes on with them.
     async fn reset(&mut self, client: &Client, existing: Vec<String>) -> Result<(), Failure> {
+        self.mark_unfinished(|_| true)?;
+        let result = self.put_back(client, existing).await;
+        result.and(self.mark_unfinished(|_| false))
+    }
+
+    async fn put_back(&mut self, client: &Client, existing: Vec<String>) -> Result<(), Failure> {
         let (throttles, mut others) = (self.throttles, existing.clone());
         others.retain(|name| self.seeds.iter().all(|it| it.blueprint.name != *name));
         let deletions =
@@ -180,9 +206,11 @@ impl Tables {
         let restores = all(self.seeds.iter_mut().map(async |seed| {
             let name = &seed.blueprint.name;
             if existing.contains(name) {
-                let table = client.table(name).await.map_err(failed)?;
-                // A table that is metered gets new token buckets.
-                if !throttles && seed.is_untouched(&table).await.map_err(failed)? {
+                // A table that is metered gets new token buckets. One that is being restored cannot be opened.
+                if !throttles
+                    && let Ok(table) = client.table(name).await
+                    && seed.is_untouched(&table).await.unwrap_or(false)
+                {
                     return seed.restore_items(&table).await;
                 }
                 delete(client, name).await.map_err(failed)?;
@@ -198,9 +226,12 @@ impl Tables {
 
 /// Deletes a table despite its protection.
 async fn delete(client: &Client, name: &str) -> Result<(), ClientError> {
-    let table = client.table(name).await?;
-    let (_, settings) = table.settings().await?;
-    if settings.deletion_protection && !settings.is_restoring() {
+    // A table that is being restored cannot be opened, and has no protection yet.
+    if let Ok(table) = client.table(name).await
+        && let Ok((_, settings)) = table.settings().await
+        && settings.deletion_protection
+        && !settings.is_restoring()
+    {
         let unprotect = table.configure(|_, settings| {
             settings.deletion_protection = false;
             Ok(())

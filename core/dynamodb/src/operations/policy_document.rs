@@ -99,7 +99,16 @@ pub(super) fn normalized(text: String) -> String {
             _ => value.clone(),
         }
     }
-    let Ok(document) = serde_json::from_str::<Value>(&text) else { return text };
+    fn has_number(value: &Value) -> bool {
+        match value {
+            Value::Array(list) => list.iter().any(has_number),
+            Value::Object(map) => map.values().any(has_number),
+            other => other.is_number(),
+        }
+    }
+    // Conditions compare a number's exact text, which a `Value` rounds.
+    let document = serde_json::from_str::<Value>(&text).ok().filter(|it| !has_number(it));
+    let Some(document) = document else { return text };
     let statement = |statement: &Value| {
         let element =
             |name: &&str| Some(format!(r#""{name}":{}"#, unwrapped(statement.get(name)?)));
@@ -111,4 +120,19 @@ pub(super) fn normalized(text: String) -> String {
     let id = document.get("Id").map(|it| format!(r#""Id":{it},"#)).unwrap_or_default();
     let normal = format!(r#"{{"Version":{version},{id}"Statement":[{statements}]}}"#);
     if normal.len() > POLICY_BYTES_MAX { text } else { normal }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_keeps_the_exact_text_of_its_numbers() {
+        for number in ["123456789012345678901234", "1.10"] {
+            let condition = format!(r#"{{"NumericEquals":{{"dynamodb:LeadingKeys":[{number}]}}}}"#);
+            let policy =
+                format!(r#"{{"Statement":[{{"Effect":"Deny","Condition":{condition}}}]}}"#);
+            assert!(normalized(policy).contains(number));
+        }
+    }
 }

@@ -88,8 +88,9 @@ impl Parser<'_> {
         self.list_until("}", |parser| {
             let name = parser.map_key(place.unwrap_or(ROOT))?;
             parser.expect(":")?;
-            let value =
-                parser.value_under(&place.map_or(ROOT.to_owned(), |it| format!("{it}.{name}")))?;
+            // A name can be a large parameter, and each element below it copies the path.
+            let path = place.map_or(ROOT.to_owned(), |it| format!("{it:.200}.{name:.200}"));
+            let value = parser.value_under(&path)?;
             match map.insert(name.clone(), value) {
                 Some(_) => Err(Error::validation(format!("A map repeats the name {name}"))),
                 None => Ok(()),

@@ -15,13 +15,15 @@ use futures_util::{StreamExt as _, stream};
 
 use super::restore::create_closed;
 use super::{Catalog, Result, of_archive};
-use crate::archiver::begin_backup;
+use crate::archiver::{begin_backup, wait_restorable};
 
 /// The most backups in one reply. The admin protocol limits a reply's size.
 const LISTED_MAX: usize = 101;
 /// The longest time that an API call spends checking whether the objects of backups are missing from the archive.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECKS_MAX: usize = 16;
+/// How long a restore waits for the archive to reach its time. The system group's leader gives a call up after 9 s.
+const RECENT_WAIT: Duration = Duration::from_secs(7);
 
 impl Catalog {
     /// Executes one backup or restore call of the API. If the call asks for a new backup or restore, that work is only
@@ -91,7 +93,13 @@ impl Catalog {
                 on_demand_max,
                 kms_key,
             } => {
-                let mut found = self.find(&table, table_id, &point).await?;
+                let mut found = match self.find(&table, table_id, &point).await {
+                    Err(error) if error.fault == BackupFault::InvalidTime => {
+                        self.await_recent(&table, &point, &target, error).await?;
+                        self.find(&table, table_id, &point).await?
+                    }
+                    found => found?,
+                };
                 check_table(&found.table)?;
                 let definition = &mut found.table.definition;
                 // Reject a restore to the latest time if archiving is disabled for the table. Such a restore would
@@ -150,6 +158,34 @@ impl Catalog {
             self.note_missing_objects(&backups, &mut infos).await;
         }
         Ok(BackupReply { backups: infos, ..BackupReply::default() })
+    }
+
+    /// Follows the `refusal` of a restore's time. As in DynamoDB, a taken name is reported first, and a time that has
+    /// passed is accepted although the archive has not reached it yet.
+    async fn await_recent(
+        &self,
+        table: &str,
+        point: &RestorePoint,
+        target: &str,
+        refusal: BackupError,
+    ) -> Result<()> {
+        if self.live(target).await?.is_some() {
+            let message = format!("table already exists: {target}");
+            return Err(BackupError::new(BackupFault::TableExists, message));
+        }
+        let (RestorePoint::UnixMillis(millis), Some(live)) = (point, self.live(table).await?)
+        else {
+            return Err(refusal);
+        };
+        let (micros, runtime) = (millis.saturating_mul(1000), &**self.archive.runtime());
+        if micros > runtime.now_micros() || live.definition.settings.archive_disabled {
+            return Err(refusal);
+        }
+        // It ends at once for a time that the archive has passed. The next search reports what is still wrong.
+        let reached = wait_restorable(&self.archive, live.key, micros, Duration::MAX);
+        let words = "the archive has not reached that time yet; try again";
+        let result = timeout(runtime, RECENT_WAIT, reached).await;
+        result.map(drop).ok_or_else(|| BackupError::new(BackupFault::Unavailable, words))
     }
 
     /// Sets `defect` in the info of each backup that has missing or corrupt objects in the archive. A backup consists

@@ -77,9 +77,12 @@ pub(crate) fn read(
 ) -> Result<Vec<Declared>, Failure> {
     // The files of directories that declare no table, each with the error that shows unless it has a table's items.
     let (mut tables, mut others) = (Vec::<Declared>::new(), Vec::new());
+    let mut unused = Vec::from_iter(
+        parameters.iter().map(|it| it.0.clone()).filter(|it| !it.starts_with("AWS::")),
+    );
     for path in paths {
         if !path.is_dir() {
-            let found = read_file(path, parameters, note)?;
+            let found = read_file(path, parameters, &mut unused, note)?;
             tables.extend(
                 found.ok_or_else(|| usage(format!("{}: {NO_DEFINITION}", path.display())))?,
             );
@@ -89,7 +92,11 @@ pub(crate) fn read(
             let extension = file.extension().unwrap_or_default().to_ascii_lowercase();
             let may_declare = DEFINITION_EXTENSIONS.iter().any(|it| extension == *it)
                 && file.metadata().is_ok_and(|it| it.len() <= DEFINITION_BYTES_MAX);
-            let found = if may_declare { read_file(&file, parameters, note) } else { Ok(None) };
+            let found = if may_declare {
+                read_file(&file, parameters, &mut unused, note)
+            } else {
+                Ok(None)
+            };
             match found {
                 Ok(Some(found)) => tables.extend(found),
                 Ok(None) if item_stem(&file).is_none() => {}
@@ -108,6 +115,11 @@ pub(crate) fn read(
             "{} is ignored: it declares no table, and has no table's name",
             file.display()
         ));
+    }
+    if let Some(name) = unused.first() {
+        return Err(usage(format!(
+            "no template has the parameter {name}; check its spelling and case"
+        )));
     }
     for (at, Declared { blueprint: Blueprint { name, .. }, file, .. }) in tables.iter().enumerate()
     {
@@ -152,10 +164,11 @@ fn item_stem(file: &Path) -> Option<&str> {
         .then(|| stem.strip_suffix(".items").unwrap_or(stem))
 }
 
-/// None if the file is of no known kind.
+/// None if the file is of no known kind. It removes the parameters that it takes from `unused`.
 fn read_file(
     file: &Path,
     parameters: &[(String, String)],
+    unused: &mut Vec<String>,
     note: &mut dyn FnMut(&str),
 ) -> Result<Option<Vec<Declared>>, Failure> {
     let (mut input, mut text) = (Input::new(file.to_owned()).open()?, String::new());
@@ -208,6 +221,7 @@ fn read_file(
         } else {
             continue;
         };
+        unused.retain(|it| !template.takes(it));
         let tables = tables.get_or_insert_default();
         for Resource { id, request, omitted } in resources.map_err(invalid)? {
             let blueprint =

@@ -1,6 +1,6 @@
 //! Finds the tables of a CloudFormation or SAM template, and evaluates the functions in their properties.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use serde_json::{Map, Value, json};
 
@@ -35,6 +35,8 @@ pub(super) struct Template<'a> {
     depth: Cell<u32>,
     /// The names of the [`OMITTED`] properties of the current table.
     omitted: Cell<Vec<String>>,
+    /// The names whose values were looked for.
+    sought: RefCell<Vec<String>>,
 }
 
 /// One table of a template.
@@ -61,7 +63,19 @@ fn needs_stack(name: &str) -> String {
 
 impl<'a> Template<'a> {
     pub(super) fn new(document: &'a Value, parameters: &'a [(String, String)]) -> Template<'a> {
-        Template { document, parameters, depth: Cell::new(0), omitted: Cell::default() }
+        Template {
+            document,
+            parameters,
+            depth: Cell::new(0),
+            omitted: Cell::default(),
+            sought: RefCell::default(),
+        }
+    }
+
+    /// Whether the template declares this parameter, or has needed such a value so far.
+    pub(super) fn takes(&self, name: &str) -> bool {
+        self.document["Parameters"].get(name).is_some()
+            || self.sought.borrow().iter().any(|it| it == name)
     }
 
     /// The tables whose conditions hold.
@@ -218,6 +232,7 @@ impl<'a> Template<'a> {
     }
 
     fn given(&self, name: &str) -> Result<String> {
+        self.sought.borrow_mut().push(name.to_owned());
         let given = self.parameters.iter().rfind(|it| it.0 == name);
         given.map(|it| it.1.clone()).ok_or_else(|| needs_stack(name))
     }
