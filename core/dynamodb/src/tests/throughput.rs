@@ -2,8 +2,8 @@
 
 use forebay_core::table::{TableSettings, Throughput};
 
-use super::indexes::{change, create, index, stored, table_reply, with_index};
-use super::replies::{self, totals};
+use super::indexes::{change, index, stored, with_index};
+use super::replies::totals;
 use super::*;
 
 #[test]
