@@ -1,7 +1,11 @@
-//! Reports tests that cannot run on this machine, and chooses seeds.
+//! Reports tests that cannot run on this machine, chooses seeds, and generates realistic items.
+
+mod orders;
 
 use std::fmt::Display;
 use std::io::Write as _;
+
+pub use orders::{ORDER_BYTES, order};
 
 /// Prints `SKIPPED`, the test's name and the reason.
 ///
