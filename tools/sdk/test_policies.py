@@ -137,7 +137,7 @@ def beyond_the_policy(stream: str, iterator: str) -> dict[str, list[dict]]:
         "UpdateContributorInsights": [TABLE | {"ContributorInsightsAction": "DISABLE"}],
         "TagResource": [resource | {"Tags": [{"Key": "a", "Value": "b"}]}],
         "UntagResource": [resource | {"TagKeys": ["a"]}],
-        "PutResourcePolicy": [resource | {"Policy": table_policy("Allow", "*")}],
+        "PutResourcePolicy": [resource | {"Policy": table_policy("Deny", "*")}],
         "CreateBackup": [TABLE | {"BackupName": "mine"}],
         "RestoreTableFromBackup": [backup | {"TargetTableName": "other"}],
         "RestoreTableToPointInTime": [

@@ -1,6 +1,6 @@
 //! DynamoDB's rules for the sizes, depths and paths in requests on items, and when it applies them.
 
-use forebay_core::item::{Item, ItemError, ItemRef};
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::limits::ITEM_BYTES_MAX;
 use forebay_core::message::{ArchivedScanRequest, WriteReply};
 use forebay_core::table::IndexKey;
@@ -72,7 +72,8 @@ fn a_value_that_only_a_condition_uses_may_be_larger_and_one_level_deeper_than_an
     compared(text(ITEM_BYTES_MAX + 1)).sent();
     compared(deep(32)).sent();
     compared(deep(33)).assert_invalid("Nesting Levels have exceeded");
-    let refused = error(ErrorCode::InvalidItem, &ItemError::TooDeep.to_string());
+    let refused =
+        with_detail(error(ErrorCode::InvalidItem, "too deep"), ErrorCause::TooDeep.into());
     let (.., message) =
         Script::new("UpdateItem", &update("SET a = :v", deep(32))).reply(0, refused).error();
     assert_eq!(message, "Nesting Levels have exceeded supported limits");
