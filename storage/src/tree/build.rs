@@ -7,6 +7,7 @@
 //! Large entries fill a single block poorly: one of 2.1 KB leaves half of it empty. They get a *wide leaf* of up to
 //! four blocks. It is as narrow as a good fill allows, because every read and write moves all of it.
 
+mod appends;
 mod patching;
 
 use forebay_core::changes::rows;
@@ -64,6 +65,8 @@ pub(crate) enum Fill {
     Packed,
     /// Small entries fill at most 15/16 of a page: more entries follow in order, and none will come between.
     Stream,
+    /// So many entries, or as many as fit: [behind appends](appends).
+    First(usize),
 }
 
 /// The builder's bytes from `at` are the whole key, the fixed part and the tail.
@@ -491,6 +494,7 @@ impl Builder {
             let room = capacity(blocks);
             let target = match fill {
                 Fill::Packed | Fill::Stream => room - room / 16,
+                Fill::First(_) => room,
                 Fill::Even => {
                     let size = self.truncated_size();
                     size / size.div_ceil(room)
@@ -506,6 +510,7 @@ impl Builder {
                 let is_small = entry_bytes <= room / SMALL_PART;
                 let is_candidate = match fill {
                     Fill::Even => true,
+                    Fill::First(count) => fit <= count,
                     Fill::Packed => truncated + entry_bytes <= room || !is_small,
                     Fill::Stream => truncated <= target || !is_small && self.makes_v2_leaves(),
                 };

@@ -64,7 +64,7 @@ impl Merge {
             self.state = State::Finish(level);
             return Ok(1);
         }
-        let builder = &self.builders[level];
+        let (builder, upper) = (&self.builders[level], self.open[depth].upper.as_deref());
         if self.next_is_touched(input, cache) {
             if builder.fills_a_page_and_more() {
                 return self.cut(level, Fill::Packed, cache, space);
@@ -72,16 +72,15 @@ impl Merge {
             if self.has_little_to_pack(cache) && self.keep_leaf(Fill::Even, cache, space) {
                 return Ok(PAGE_CUT_COST);
             }
+        } else if let Some(fill) = upper.and_then(|it| builder.fill_behind_append(it)) {
+            return self.keep_or_cut(level, fill, cache, space);
         } else if let Some(full_bytes) = self.next_has_space(cache) {
             self.read_ahead.expect_sharing(full_bytes);
         } else if !(builder.is_empty()
             || !at_right_edge && builder.is_underfull(self.next_sibling(cache)))
         {
             let fill = if at_right_edge && self.appending { Fill::Stream } else { Fill::Even };
-            if self.keep_leaf(fill, cache, space) {
-                return Ok(PAGE_CUT_COST);
-            }
-            return self.cut(level, fill, cache, space);
+            return self.keep_or_cut(level, fill, cache, space);
         }
         let open = self.open.pop().expect("looked at above");
         self.leave_behind(open, cache);
@@ -89,6 +88,19 @@ impl Merge {
         let parent = self.open.last_mut().expect("the root is at the right edge");
         parent.changed = true;
         Ok(1)
+    }
+
+    fn keep_or_cut(
+        &mut self,
+        level: usize,
+        fill: Fill,
+        cache: &mut PageCache,
+        space: &mut SpaceMap,
+    ) -> Result<usize, Blocked> {
+        match self.keep_leaf(fill, cache, space) {
+            true => Ok(PAGE_CUT_COST),
+            false => self.cut(level, fill, cache, space),
+        }
     }
 
     /// Lets the open page serve as the next leaf, with marks for the entries that are deleted or go to other leaves.

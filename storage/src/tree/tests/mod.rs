@@ -1,5 +1,6 @@
 //! The tree, the cache, the space map and the superblock together, against a model.
 
+mod appends;
 mod cost;
 mod crash;
 mod cut;
