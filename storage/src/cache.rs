@@ -5,16 +5,14 @@
 //!   absent ───────────────► reading ─────────────► clean ◄──┐        │
 //!     ▲                        │ damage              │      │        ▼ insert
 //!     └────────────────────────┴─────── evict ◄──────┘      │      dirty
-//!                                        (CLOCK)            │        │ next_write
+//!                                                           │        │ next_write
 //!                                            finish_write ──┴─ writing (copied, still readable)
 //! ```
 //!
-//! Pages are used in place, and validated once, when they enter. Eviction is CLOCK: a hand passes over the
-//! frames and takes the first clean, unpinned frame that was not used since its last pass. An interior page
-//! gets more chances than a leaf, because it leads to a hundred leaves. The first use of a page, by the request
-//! that fetched it, earns no chance. A merge does not flush the cache: pages that only the merge used leave as
-//! soon as it has replaced them. Dirty pages are written from copies, so they stay readable and adjacent pages
-//! share one write. A frame stays until its write completes.
+//! Pages are used in place, and validated once, when they enter. The module `eviction` decides which pages
+//! stay. A merge does not flush the cache: pages that only the merge used leave as soon as it has replaced them.
+//! Dirty pages are written from copies, so they stay readable and adjacent pages share one write. A frame stays
+//! until its write completes.
 //!
 //! Memory: single blocks come from one arena and are recycled without the allocator; larger extents
 //! come from the allocator and are charged one block more than they hold. Buffers in use, free ones
@@ -24,11 +22,6 @@
 //!
 //! Invariants: `resident_bytes <= budget_bytes`; a page id is in the map for exactly one frame,
 //! which is not free; pinned, dirty, writing and reading frames are never evicted.
-//!
-//! Left out: scan resistance beyond that. A scan longer than the cache clears it of leaves that are
-//! used less than once a pass.
-//!
-//! Source: Corbató, "A Paging Experiment with the Multics System" (1968), for CLOCK.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -40,13 +33,17 @@ use crate::block::{
 };
 use crate::prefetch::touch;
 use crate::tree::page::{self, PageError, PageVersion};
-use crate::tree::{LEVEL_OVERFLOW, PageRef, page::OVERFLOW_BLOCKS_MAX};
+use crate::tree::{PageRef, page::OVERFLOW_BLOCKS_MAX};
 
+mod eviction;
 mod pool;
+mod probation;
 mod table;
 mod traffic;
 
+use eviction::Usage;
 use pool::BlockPool;
+use probation::Probation;
 use table::PageTable;
 pub use traffic::PageTraffic;
 
@@ -61,19 +58,16 @@ pub const WRITE_MEMORY_BYTES: usize =
 pub const BUDGET_BYTES_MIN: usize = 64 * BLOCK_BYTES;
 
 /// What the tables cost for each block of budget: a frame and its share of the map.
-const TABLE_BYTES_PER_BLOCK: usize = 208;
+const TABLE_BYTES_PER_BLOCK: usize = 216;
 const _: () = assert!(
-    size_of::<Frame>() + table::BYTES_PER_PAGE + 12 + 2 * size_of::<BlockBuf>()
+    size_of::<Frame>()
+        + table::BYTES_PER_PAGE
+        + 12
+        + probation::BYTES_PER_FRAME
+        + 2 * size_of::<BlockBuf>()
         <= TABLE_BYTES_PER_BLOCK,
     "a frame, its share of the map, its places in the lists"
 );
-
-/// Passes that a leaf or an item survives after it was used again.
-const LEAF_CHANCES: u8 = 1;
-/// Passes that an interior page survives after it was used again.
-const INTERIOR_CHANCES: u8 = 4;
-/// The page has not been used since it entered.
-const UNUSED: u8 = u8::MAX;
 
 /// A frame by its index; valid while the frame is pinned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,8 +93,7 @@ struct Frame {
     read: OpId,
     pins: u32,
     state: State,
-    /// Passes of the hand that the page survives.
-    chances: Cell<u8>,
+    usage: Cell<Usage>,
     /// Its page id now belongs to another frame: freed as soon as its operation ends.
     orphan: bool,
 }
@@ -166,7 +159,12 @@ pub struct PageCache {
     free_frames: Vec<u32>,
     map: PageTable,
     reads: IdMap<u64, u32>,
+    probation: Probation,
     hand: usize,
+    /// Of all pages that have become clean so far.
+    entered_blocks: u64,
+    /// See [`PageCache::before_write`].
+    is_before_write: Cell<bool>,
     write_queue: VecDeque<u32>,
     write_bufs: Vec<BlockBuf>,
     write_bufs_made: usize,
@@ -212,7 +210,10 @@ impl PageCache {
             free_frames: Vec::with_capacity(blocks),
             map: PageTable::new(blocks),
             reads: IdMap::default(),
+            probation: Probation::new(blocks),
             hand: 0,
+            entered_blocks: 0,
+            is_before_write: Cell::new(false),
             write_queue: VecDeque::new(),
             write_bufs: Vec::with_capacity(WRITES_MAX),
             write_bufs_made: 0,
@@ -309,12 +310,7 @@ impl PageCache {
             Some(index) => {
                 let frame = &self.frames[index as usize];
                 self.hits.set(self.hits.get() + 1);
-                let chances = if is_interior(page) { INTERIOR_CHANCES } else { LEAF_CHANCES };
-                if frame.chances.get() != chances {
-                    // Who had the page read is not yet a second user.
-                    let first_use = frame.chances.get() == UNUSED;
-                    frame.chances.set(if first_use { 0 } else { chances });
-                }
+                self.note_use(frame);
                 frame.buf.as_deref()
             }
             None => {
@@ -362,24 +358,6 @@ impl PageCache {
     #[must_use]
     pub fn peek(&self, page: &PageRef) -> Option<&[u8]> {
         self.frames[self.find(page)? as usize].buf.as_deref()
-    }
-
-    /// A merge has replaced the page, which serves reads only until that merge ends. It loses its chances, or is
-    /// dropped at once if it was read for the merge and no request has used it.
-    pub fn retire(&mut self, page: &PageRef, was_read_for_merge: bool) {
-        let Some(index) = self.find(page) else { return };
-        let frame = &self.frames[index as usize];
-        let is_unused = frame.chances.replace(0) == UNUSED;
-        if was_read_for_merge && is_unused && frame.state == State::Clean && frame.pins == 0 {
-            self.release(index);
-        }
-    }
-
-    /// A merge has patched the interior page, which stays as long as a rewritten one would.
-    pub fn favour(&self, page: &PageRef) {
-        if let Some(index) = self.find(page) {
-            self.frames[index as usize].chances.set(INTERIOR_CHANCES);
-        }
     }
 
     /// Keeps the page's frame until [`PageCache::unpin`]; None if the page is absent.
@@ -470,7 +448,7 @@ impl PageCache {
         }
         self.pool.note_frame(&buf, index);
         frame.buf = Some(buf);
-        frame.state = State::Clean;
+        self.make_clean(index);
         if orphan || outcome.is_err() {
             self.release(index);
         }
@@ -532,10 +510,6 @@ impl PageCache {
         self.dirty_frames += 1;
         self.dirty_bytes += buf.len();
         let index = self.place(page, Some(buf), State::Dirty);
-        if is_interior(&page) {
-            // The next merge needs nearly all of them again.
-            self.frames[index as usize].chances.set(INTERIOR_CHANCES);
-        }
         self.write_queue.push_back(index);
     }
 
@@ -659,9 +633,9 @@ impl PageCache {
     }
 
     fn end_write(&mut self, index: u32) {
-        let frame = &mut self.frames[index as usize];
-        assert!(matches!(frame.state, State::Dirty | State::Writing));
-        frame.state = State::Clean;
+        assert!(matches!(self.frames[index as usize].state, State::Dirty | State::Writing));
+        self.make_clean(index);
+        let frame = &self.frames[index as usize];
         self.dirty_frames -= 1;
         self.dirty_bytes -= usize::from(frame.page.blocks) * BLOCK_BYTES;
         if frame.orphan && frame.pins == 0 {
@@ -682,7 +656,11 @@ impl PageCache {
             read: OpId(0),
             pins: 0,
             state,
-            chances: Cell::new(UNUSED),
+            usage: Cell::new(if state == State::Dirty {
+                Usage::written(&page)
+            } else {
+                Usage::READ
+            }),
             orphan: false,
         };
         let index = match self.free_frames.pop() {
@@ -720,34 +698,10 @@ impl PageCache {
             self.map.remove(frame.page.id);
         }
         frame.state = State::Free;
+        self.probation.remove(index);
         self.free_frames.push(index);
         self.give_back(buf);
     }
-
-    /// Frees one frame; None if two turns of the hand find none.
-    fn evict(&mut self) -> Option<()> {
-        for _ in 0..(1 + usize::from(INTERIOR_CHANCES)) * self.frames.len() {
-            let index = self.hand;
-            self.hand = if index + 1 == self.frames.len() { 0 } else { index + 1 };
-            let frame = &self.frames[index];
-            if frame.state != State::Clean || frame.pins > 0 {
-                continue;
-            }
-            let chances = frame.chances.get();
-            if !matches!(chances, 0 | UNUSED) {
-                frame.chances.set(chances - 1);
-                continue;
-            }
-            self.release(index as u32);
-            self.evictions += 1;
-            return Some(());
-        }
-        None
-    }
-}
-
-fn is_interior(page: &PageRef) -> bool {
-    (1..LEVEL_OVERFLOW).contains(&page.level)
 }
 
 /// What an extent of several blocks costs: the allocator's alignment may waste a block.

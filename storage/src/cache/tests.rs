@@ -178,6 +178,29 @@ fn used_pages_outlive_unused_ones() {
 }
 
 #[test]
+fn a_page_that_was_read_ahead_outlives_the_pages_that_were_used_once() {
+    let mut cache = PageCache::new(SHARD, 1 << 20).unwrap();
+    let (mut op, blocks) = (0, cache.blocks());
+    let pages = Vec::from_iter((1..=4 * blocks as u64).map(|id| {
+        let page = page(&mut cache, id, 1).unwrap();
+        write_all(&mut cache, &mut op);
+        cache.forget(id);
+        page
+    }));
+    for (at, page) in pages.iter().enumerate() {
+        let done = read(&mut cache, page, op + 1 + at as u64);
+        cache.finish_read(done).unwrap();
+        // All pages but every sixteenth are used at once. Those wait while nearly the entire cache is refilled.
+        assert!(at % 16 == 0 || cache.get(page).is_some());
+        if let Some(ahead) = at.checked_sub(blocks * 9 / 10).filter(|it| it % 16 == 0) {
+            assert!(cache.get(&pages[ahead]).is_some(), "page {ahead}");
+        }
+        // Pages in repeated use keep the queue short.
+        pages[..at.min(blocks / 2)].iter().for_each(|page| cache.favour(page));
+    }
+}
+
+#[test]
 fn one_read_serves_all_who_ask_and_a_replaced_page_is_not_overwritten_by_it() {
     let mut cache = PageCache::new(SHARD, BUDGET_BYTES_MIN).unwrap();
     let mut op = 0;

@@ -166,7 +166,7 @@ impl Store {
                 None => Current::Absent { in_flight: true },
             };
         }
-        match self.get_hashed(group, key, hash) {
+        match self.pages.cache().before_write(|| self.get_hashed(group, key, hash)) {
             Read::Item(bytes) => {
                 item.extend_from_slice(bytes);
                 Current::Item { in_flight: false }

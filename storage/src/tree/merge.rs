@@ -129,6 +129,8 @@ pub struct Merge {
     version: PageVersion,
     /// The last change went after every key of the tree: more of the same may follow.
     appending: bool,
+    /// The leaf builder has entries of a leaf in repeated use, so its new leaves should stay cached.
+    replaces_reused_leaf: bool,
     /// The page that stopped the last action.
     missing: PageRef,
     read_ahead: ReadAhead,
@@ -175,6 +177,7 @@ impl Merge {
             builders: Vec::new(),
             version: PageVersion::V1,
             appending: false,
+            replaces_reused_leaf: false,
             missing: PageRef::default(),
             read_ahead: ReadAhead::default(),
             allocated: Vec::new(),
@@ -209,7 +212,7 @@ impl Merge {
         assert!(self.builders.iter().all(Builder::is_empty));
         self.tree = tree;
         self.state = State::Start;
-        self.appending = false;
+        (self.appending, self.replaces_reused_leaf) = (false, false);
         (self.within, self.lost) = (None, None);
         self.read_ahead.reset();
         self.stats = MergeStats::default();
@@ -367,6 +370,10 @@ impl Merge {
         let opened_clean = builder.is_empty();
         if opened_clean && child.page.level == 0 {
             builder.set_fence(&fence);
+        }
+        if child.page.level == 0 {
+            self.replaces_reused_leaf &= !opened_clean;
+            self.replaces_reused_leaf |= cache.is_reused(&child.page);
         }
         let parent = self.open.last().filter(|_| child.page.level == 1);
         self.open.push(Open {
@@ -667,6 +674,9 @@ impl Merge {
             next_page(&self.builders[level], fill, self.borrows, cache, space)?;
         let child = self.builders[level].cut(plan, place, &mut buf, &mut self.separator);
         cache.insert(child.page, buf);
+        if self.replaces_reused_leaf {
+            cache.favour(&child.page);
+        }
         self.allocated.push((child.page.id, child.page.blocks));
         self.stats.pages_written += 1;
         self.stats.blocks_written += plan.blocks as u64;

@@ -10,6 +10,7 @@
 //! queue, whatever the groups.
 
 mod agreement;
+mod cache_reads;
 mod compactor;
 mod crash;
 mod damage;
