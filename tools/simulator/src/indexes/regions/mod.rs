@@ -140,8 +140,8 @@ impl Site {
         let globe = &mut *self.globe.borrow_mut();
         match from_json(change.as_bytes()) {
             Some(ReplicaChange::Verified(peer, found)) => match found.first_difference {
-                // The plan has forged a replica's state.
-                Some(key) if !key.contains(model::KEY_PREFIX) => {}
+                // The plan has forged a replica's state, in another table.
+                Some(key) if !globe.model.has_key_with_hash_in(&key) => {}
                 Some(_) if self.user.is_some() => {}
                 Some(key) => {
                     let own = NAMES[self.region];

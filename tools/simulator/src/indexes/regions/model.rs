@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::global::{Content, Version, Versioned};
 use forebay_core::ids::Slot;
-use forebay_core::key::KeyRef;
+use forebay_core::key::{KeyRef, hash_hint};
 use forebay_storage::store::ChosenEntry;
 
 use super::NAMES;
@@ -43,6 +43,11 @@ pub(crate) fn describe(entry: &ChosenEntry) -> String {
 }
 
 impl Model {
+    /// Whether a verification's `finding`, which names a key only by its hash, is about a key of the table.
+    pub(super) fn has_key_with_hash_in(&self, finding: &str) -> bool {
+        self.0.keys().any(|key| finding.contains(&format!("{:016x}", hash_hint(key))))
+    }
+
     /// Whether `lost` is the only other region that has had a write, because the third has yet to be added.
     fn is_alone(&self, region: usize, lost: Option<usize>) -> bool {
         let third = lost.map(|lost| (0..NAMES.len()).sum::<usize>() - region - lost);
