@@ -32,6 +32,7 @@
 pub mod builder;
 mod condition;
 mod error;
+mod new_value;
 mod path;
 mod projection;
 mod sort_key;

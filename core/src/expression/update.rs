@@ -5,11 +5,11 @@
 //! ```text
 //!   item before   a ----------> b ---------> d -----------> e
 //!   actions            b = 5          c = 1    d[2].x = 7
-//!   item after    a (copied)    b (new)      c (new)   d (rebuilt)   e (copied)
+//!   item after    a (copied)    b (new)      c (new)   d (spliced)   e (copied)
 //! ```
 //!
 //! Untouched attributes are copied as encoded bytes, and a new value for a whole attribute is written
-//! straight from its operand; only an attribute that changes inside is taken apart.
+//! straight from its operand. Inside a map or list, the bytes between two targets are copied as one run.
 //!
 //! Semantics (DynamoDB's):
 //! * Every read sees the item before the update, and list indices mean positions before it: removed
@@ -19,17 +19,22 @@
 //! * An item that does not exist is made from its key, unless the update only removes. Operands can
 //!   read that key.
 
+use core::ops::Range;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::error::Operator;
+use super::new_value::NewValue;
 use super::path::{ArchivedPath, Path, StepRef, check_targets};
 use super::projection::{group_end, project_into};
 use super::source::{Source, WALKS_MAX};
 use super::values::Values;
 use super::work::{Work, pass_steps};
 use super::{ExpressionError, OPERANDS_MAX, ValueType};
-use crate::item::size::value_size_bytes;
-use crate::item::{Item, ItemError, ItemRef, ItemWriter, Number, Value, ValueRef};
+use crate::item::size::size_of_encoded;
+use crate::item::{
+    Container, ContainerWriter, Item, ItemError, ItemRef, ItemWriter, Number, RawValue, ValueRef,
+};
 use crate::limits::{self, NESTING_DEPTH_MAX};
 
 /// A compiled update, to be sent; see [`super::UpdateExpression`] for how to make one, and
@@ -88,15 +93,6 @@ pub(super) enum OperandNode {
     IfNotExists(u16),
 }
 
-/// What an action makes of its target.
-enum Outcome<'a> {
-    Keep,
-    Remove,
-    Borrowed(ValueRef<'a>),
-    Number(Number),
-    Owned(Value),
-}
-
 impl ArchivedUpdate {
     /// Appends the encoding of the updated item to `out` and returns it. `old` is the item before,
     /// None if there is none; `key` is an item of the key attributes, the base of a new one.
@@ -150,12 +146,12 @@ impl ArchivedUpdate {
     /// The cost of applying it.
     #[must_use]
     pub fn work(&self) -> Work {
-        // Values are decoded, encoded and validated.
-        const REBUILD_PASSES: usize = 4;
+        // Values are searched, copied, measured and validated.
+        const VALUE_PASSES: usize = 4;
         let lookups = self.actions.len() + self.paths.len();
         Work {
-            fixed_steps: lookups + REBUILD_PASSES * pass_steps(self.values.total_bytes()),
-            passes: REBUILD_PASSES + lookups.min(WALKS_MAX),
+            fixed_steps: lookups + VALUE_PASSES * pass_steps(self.values.total_bytes()),
+            passes: VALUE_PASSES + lookups.min(WALKS_MAX),
         }
     }
 
@@ -205,31 +201,17 @@ impl ArchivedUpdate {
         writer: &mut ItemWriter<'_>,
         old: &Source<'_>,
         current: Option<ValueRef<'_>>,
-        group: core::ops::Range<usize>,
+        group: Range<usize>,
     ) -> Result<(), ExpressionError> {
         let action = &self.actions[group.start];
         let name = action.target.name();
         if let Some(current) = current.filter(|_| action.target.len() > 1) {
-            let rebuilt = self.rebuild(current.to_value(), old, group, 1)?;
-            let rebuilt = rebuilt.to_bytes_within(levels_allowed(Some(current)))?;
-            return Ok(writer.push_encoded(name, &rebuilt)?);
+            return push_attribute(writer, name, Some(current), |out| {
+                self.splice(current, old, group, 1, out)
+            });
         }
-        match self.outcome(action, old)? {
-            Outcome::Keep | Outcome::Remove => {}
-            Outcome::Borrowed(value) => {
-                let nesting = value.nesting();
-                if nesting > NESTING_DEPTH_MAX && nesting > levels_allowed(current) {
-                    return Err(ItemError::TooDeep.into());
-                }
-                writer.push(name, value)?;
-            }
-            Outcome::Number(number) => writer.push(name, ValueRef::N(number.as_ref()))?,
-            Outcome::Owned(value) => {
-                let value = value.to_bytes_within(levels_allowed(current))?;
-                writer.push_encoded(name, &value)?;
-            }
-        }
-        Ok(())
+        let Some(value) = self.new_value(action, old)? else { return Ok(()) };
+        push_attribute(writer, name, current, |out| Ok(value.write(out)?))
     }
 
     /// Nested targets of an attribute that is not there are invalid, except that there is nothing
@@ -237,7 +219,7 @@ impl ArchivedUpdate {
     fn check_ignored(
         &self,
         old: Option<ItemRef<'_>>,
-        group: core::ops::Range<usize>,
+        group: Range<usize>,
     ) -> Result<(), ExpressionError> {
         let removes = |index: usize| {
             let verb = &self.actions[index].verb;
@@ -249,136 +231,104 @@ impl ArchivedUpdate {
         Err(ExpressionError::InvalidPath)
     }
 
-    /// Applies the actions of `group`, whose targets lie inside `value`, which stands at `depth`.
-    /// Recursion is bounded by the length of a checked path.
-    fn rebuild(
+    /// Appends `value`, which stands at `depth`, as the actions of `group` change it inside. Recursion is bounded by the
+    /// length of a checked path.
+    fn splice(
         &self,
-        value: Value,
+        value: ValueRef<'_>,
         old: &Source<'_>,
-        group: core::ops::Range<usize>,
+        group: Range<usize>,
         depth: usize,
-    ) -> Result<Value, ExpressionError> {
+        out: &mut Vec<u8>,
+    ) -> Result<(), ExpressionError> {
         let mut first = group.start;
-        let mut next_group = || {
+        let groups = core::iter::from_fn(|| {
             let step = self.target(first).filter(|_| first < group.end)?.step(depth)?;
             let end = group_end(&|index| self.target(index), first, depth).min(group.end);
-            let range = first..end;
-            first = end;
-            Some((step, range))
-        };
-        match value {
-            Value::M(mut map) => {
-                while let Some((step, range)) = next_group() {
+            Some((step, core::mem::replace(&mut first, end)..end))
+        });
+        // Appends one entry or element after `begin`, or nothing if it is removed.
+        let write =
+            |current: Option<&[u8]>, group: Range<usize>, out: &mut Vec<u8>, begin: Begin<'_>| {
+                let action = &self.actions[group.start];
+                if action.target.len() > depth + 1 {
+                    let current = ValueRef::trusted(current.ok_or(ExpressionError::InvalidPath)?);
+                    begin(out)?;
+                    return self.splice(current, old, group, depth + 1, out);
+                }
+                let Some(value) = self.new_value(action, old)? else { return Ok(()) };
+                begin(out)?;
+                let start = out.len();
+                value.write(out)?;
+                Ok(old.count_nested(size_of_encoded(&out[start..]))?)
+            };
+        let (writer, rest) = match value {
+            ValueRef::M(map) => {
+                let mut writer = ContainerWriter::begin(Container::Map, out);
+                let mut entries = map.iter_encoded();
+                for (step, group) in groups {
                     let StepRef::Name(name) = step else {
                         return Err(ExpressionError::InvalidPath);
                     };
-                    if let Some(change) = self.terminal(&range, old, depth)? {
-                        match change {
-                            Change::Keep => {}
-                            Change::Remove => drop(map.remove(name)),
-                            Change::Set(value) => drop(map.insert(name.to_owned(), value)),
-                        }
-                    } else {
-                        let entry = map.get_mut(name).ok_or(ExpressionError::InvalidPath)?;
-                        let inner = core::mem::replace(entry, Value::Null);
-                        *entry = self.rebuild(inner, old, range, depth + 1)?;
-                    }
+                    let (before, current) = entries.take_through(name);
+                    out.extend_from_slice(before);
+                    write(current, group, out, &mut |out| writer.push_name(name, out))?;
                 }
-                Ok(Value::M(map))
+                (writer, entries.rest())
             }
-            Value::L(list) => {
-                let mut rebuilt = Vec::with_capacity(list.len() + 1);
-                let mut before = (0u32..).zip(list).peekable();
-                while let Some((step, range)) = next_group() {
+            ValueRef::L(list) => {
+                let writer = ContainerWriter::begin(Container::List, out);
+                let (mut elements, mut passed) = (list.iter_encoded(), 0);
+                for (step, group) in groups {
                     let StepRef::Index(index) = step else {
                         return Err(ExpressionError::InvalidPath);
                     };
-                    while let Some((_, element)) = before.next_if(|(at, _)| *at < index) {
-                        rebuilt.push(element);
-                    }
-                    // None is a place beyond the end: set there, and the element is appended.
-                    let element = before.next_if(|(at, _)| *at == index).map(|(_, value)| value);
-                    match (self.terminal(&range, old, depth)?, element) {
-                        (Some(Change::Set(value)), _) => rebuilt.push(value),
-                        (Some(Change::Keep), Some(element)) => rebuilt.push(element),
-                        (Some(Change::Remove), _) | (Some(Change::Keep), None) => {}
-                        (None, Some(element)) => {
-                            rebuilt.push(self.rebuild(element, old, range, depth + 1)?);
-                        }
-                        (None, None) => return Err(ExpressionError::InvalidPath),
-                    }
+                    out.extend_from_slice(elements.take_encoded(index as usize - passed));
+                    passed = index as usize + 1;
+                    // Beyond the end there is no element, so a value that is set there is appended.
+                    write(elements.next(), group, out, &mut |_| Ok(()))?;
                 }
-                rebuilt.extend(before.map(|(_, element)| element));
-                Ok(Value::L(rebuilt))
+                (writer, elements.rest())
             }
-            _ => Err(ExpressionError::InvalidPath),
-        }
-    }
-
-    /// The change of the one action in `range`, if its target ends at this depth.
-    fn terminal(
-        &self,
-        range: &core::ops::Range<usize>,
-        old: &Source<'_>,
-        depth: usize,
-    ) -> Result<Option<Change>, ExpressionError> {
-        let action = &self.actions[range.start];
-        if action.target.len() > depth + 1 {
-            return Ok(None);
-        }
-        let value = match self.outcome(action, old)? {
-            Outcome::Keep => return Ok(Some(Change::Keep)),
-            Outcome::Remove => return Ok(Some(Change::Remove)),
-            Outcome::Borrowed(value) => value.to_value(),
-            Outcome::Number(number) => Value::N(number),
-            Outcome::Owned(value) => value,
+            _ => return Err(ExpressionError::InvalidPath),
         };
-        old.count_nested(value_size_bytes(&value))?;
-        Ok(Some(Change::Set(value)))
+        out.extend_from_slice(rest);
+        Ok(writer.finish(out)?)
     }
 
-    fn outcome<'a, 'i: 'a>(
+    /// What an action makes of its target. None if the target does not exist afterwards.
+    fn new_value<'a, 'i: 'a>(
         &'a self,
         action: &'a ArchivedAction,
         old: &Source<'i>,
-    ) -> Result<Outcome<'a>, ExpressionError> {
+    ) -> Result<Option<NewValue<'a>>, ExpressionError> {
         let operand = |index: &rkyv::rend::u16_le| self.operand(index.to_native(), old);
-        Ok(match &action.verb {
-            ArchivedVerb::Set { operand: value } => Outcome::Borrowed(operand(value)?),
+        Ok(Some(match &action.verb {
+            ArchivedVerb::Set { operand: value } => NewValue::Copy(operand(value)?),
             ArchivedVerb::SetSum { left, right } => {
-                let (left, right) = (number(operand(left)?)?, number(operand(right)?)?);
-                Outcome::Number(sum(Operator::Plus, &left, &right)?)
+                NewValue::sum(Operator::Plus, number(operand(left)?)?, number(operand(right)?)?)?
             }
             ArchivedVerb::SetDifference { left, right } => {
                 let (left, right) = (number(operand(left)?)?, number(operand(right)?)?);
-                let difference = left.checked_sub(&right);
-                let overflow = ExpressionError::NumberOverflow { operator: Operator::Minus };
-                Outcome::Number(difference.map_err(|_| overflow)?)
+                NewValue::sum(Operator::Minus, left, right.negated())?
             }
             ArchivedVerb::SetListAppend { first, second } => {
-                let (ValueRef::L(first), ValueRef::L(second)) = (operand(first)?, operand(second)?)
-                else {
-                    return Err(ExpressionError::OperandDataType);
-                };
-                let elements = first.iter().chain(second.iter());
-                Outcome::Owned(Value::L(elements.map(|value| value.to_value()).collect()))
+                NewValue::list_append(operand(first)?, operand(second)?)?
             }
-            ArchivedVerb::Remove => Outcome::Remove,
+            ArchivedVerb::Remove => return Ok(None),
             ArchivedVerb::Add { value } => {
                 let value = self.values.get(value.to_native())?;
                 match old.resolve(&action.target) {
-                    None => Outcome::Borrowed(value),
-                    Some(current) => add(current, value)?,
+                    None => NewValue::Copy(value),
+                    Some(current) => NewValue::add(current, value)?,
                 }
             }
             ArchivedVerb::Delete { value } => {
                 let value = self.values.get(value.to_native())?;
-                match old.resolve(&action.target) {
-                    None => Outcome::Keep,
-                    Some(current) => delete(current, value)?,
-                }
+                let current = old.resolve(&action.target);
+                return current.map_or(Ok(None), |current| NewValue::delete(current, value));
             }
-        })
+        }))
     }
 
     /// What an operand of SET stands for, before the update.
@@ -421,17 +371,25 @@ impl ArchivedUpdate {
     }
 }
 
-/// Maps and lists that an attribute may nest after an update. One that was stored when one more was
-/// allowed may stay as deep as it is.
-fn levels_allowed(current: Option<ValueRef<'_>>) -> usize {
-    current.map_or(0, |value| value.nesting()).max(NESTING_DEPTH_MAX)
-}
+/// Appends what precedes a value in its container.
+type Begin<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> Result<(), ItemError>;
 
-/// An [`Outcome`] inside an attribute that is being rebuilt.
-enum Change {
-    Keep,
-    Remove,
-    Set(Value),
+/// Appends an attribute whose value `write` appends, and checks its depth. An attribute that was stored when one more
+/// level was allowed may stay as deep as it is.
+fn push_attribute(
+    writer: &mut ItemWriter<'_>,
+    name: &str,
+    current: Option<ValueRef<'_>>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), ExpressionError>,
+) -> Result<(), ExpressionError> {
+    writer.push_with(name, |out| {
+        let start = out.len();
+        write(out)?;
+        let new = RawValue::new(&out[start..]).measure();
+        let is_too_deep = new.nesting > NESTING_DEPTH_MAX
+            && current.is_none_or(|it| new.nesting > it.raw().measure().nesting);
+        if is_too_deep { Err(ItemError::TooDeep.into()) } else { Ok(new.size) }
+    })
 }
 
 fn number(value: ValueRef<'_>) -> Result<Number, ExpressionError> {
@@ -439,65 +397,6 @@ fn number(value: ValueRef<'_>) -> Result<Number, ExpressionError> {
         ValueRef::N(number) => Ok(number.to_number()),
         _ => Err(ExpressionError::OperandDataType),
     }
-}
-
-fn sum(operator: Operator, left: &Number, right: &Number) -> Result<Number, ExpressionError> {
-    left.checked_add(right).map_err(|_| ExpressionError::NumberOverflow { operator })
-}
-
-/// ADD to what is there: a sum, or the union of two sets of one type.
-fn add<'a>(current: ValueRef<'a>, value: ValueRef<'a>) -> Result<Outcome<'a>, ExpressionError> {
-    if let (ValueRef::N(current), ValueRef::N(value)) = (current, value) {
-        let sum = sum(Operator::Add, &current.to_number(), &value.to_number())?;
-        return Ok(Outcome::Number(sum));
-    }
-    let owned = match (current.to_value(), value.to_value()) {
-        (Value::Ss(mut current), Value::Ss(more)) => {
-            current.extend(more);
-            Value::Ss(current)
-        }
-        (Value::Ns(mut current), Value::Ns(more)) => {
-            current.extend(more);
-            Value::Ns(current)
-        }
-        (Value::Bs(mut current), Value::Bs(more)) => {
-            current.extend(more);
-            Value::Bs(current)
-        }
-        _ => return Err(ExpressionError::OperandDataType),
-    };
-    Ok(Outcome::Owned(owned))
-}
-
-/// DELETE from what is there: the members that stay. There is no empty set, so the last one takes
-/// the attribute with it.
-fn delete<'a>(current: ValueRef<'a>, value: ValueRef<'a>) -> Result<Outcome<'a>, ExpressionError> {
-    let gone = match value {
-        ValueRef::Ss(gone) | ValueRef::Ns(gone) | ValueRef::Bs(gone) => gone,
-        _ => return Err(ExpressionError::OperandDataType),
-    };
-    // Both ascend, so one walk over each finds what they share.
-    let mut gone = gone.iter().peekable();
-    let mut stays = |member: &[u8]| {
-        while gone.next_if(|gone| *gone < member).is_some() {}
-        gone.peek() != Some(&member)
-    };
-    let (empty, rest) = match (current.to_value(), value) {
-        (Value::Ss(mut set), ValueRef::Ss(_)) => {
-            set.retain(|member| stays(member.as_bytes()));
-            (set.is_empty(), Value::Ss(set))
-        }
-        (Value::Ns(mut set), ValueRef::Ns(_)) => {
-            set.retain(|member| stays(member.as_bytes()));
-            (set.is_empty(), Value::Ns(set))
-        }
-        (Value::Bs(mut set), ValueRef::Bs(_)) => {
-            set.retain(|member| stays(member));
-            (set.is_empty(), Value::Bs(set))
-        }
-        _ => return Err(ExpressionError::OperandDataType),
-    };
-    Ok(if empty { Outcome::Remove } else { Outcome::Owned(rest) })
 }
 
 impl ArchivedUpdate {

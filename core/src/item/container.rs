@@ -67,11 +67,13 @@ impl ContainerWriter {
             Ok(length) => length,
             Err(_) => return Err(ItemError::NameTooLong { bytes: name.len() }),
         };
-        if name.as_bytes() <= &out[self.name.clone()] {
+        // Most names differ in their first byte, which takes no call to compare.
+        let (name, previous) = (name.as_bytes(), &out[self.name.clone()]);
+        if name.first() <= previous.first() && name <= previous {
             return Err(ItemError::NameOrder { offset: out.len() });
         }
         out.extend_from_slice(&length.to_le_bytes());
-        out.extend_from_slice(name.as_bytes());
+        out.extend_from_slice(name);
         self.name = out.len() - name.len()..out.len();
         Ok(())
     }
@@ -87,13 +89,17 @@ impl ContainerWriter {
     }
 
     /// Sorts a set into canonical order and completes the head. Duplicates are errors.
+    #[inline]
     pub fn finish(mut self, out: &mut [u8]) -> Result<(), ItemError> {
-        let payload = self.start + HEAD_BYTES;
-        check_length(out.len() - payload)?;
-        write_u24(out, self.start + 1, out.len() - payload);
-        if matches!(self.container, Container::Map | Container::List) {
-            return Ok(());
+        complete_head(self.start, out)?;
+        match self.container {
+            Container::Map | Container::List => Ok(()),
+            _ => self.sort_members(out),
         }
+    }
+
+    fn sort_members(&mut self, out: &mut [u8]) -> Result<(), ItemError> {
+        let payload = self.start + HEAD_BYTES;
         if self.members.is_empty() {
             return Err(ItemError::EmptySet);
         }
@@ -103,12 +109,35 @@ impl ContainerWriter {
             return Err(ItemError::MemberOrder { offset: self.start });
         }
         let mut sorted = Vec::with_capacity(out.len() - payload);
-        self.members.into_iter().for_each(|it| sorted.extend_from_slice(&out[it]));
+        self.members.drain(..).for_each(|it| sorted.extend_from_slice(&out[it]));
         out[payload..].copy_from_slice(&sorted);
         Ok(())
     }
 }
 
+/// Appends a set whose members come in ascending order.
+pub(crate) fn write_sorted_set<'m>(
+    tag: u8,
+    members: impl Iterator<Item = &'m [u8]>,
+    out: &mut Vec<u8>,
+) -> Result<(), ItemError> {
+    let start = out.len();
+    push_head(out, tag, 0);
+    for member in members {
+        push_u24(out, member.len());
+        out.extend_from_slice(member);
+    }
+    complete_head(start, out)
+}
+
+/// Sets the length of the value that fills `out` from `start` on.
+#[inline]
+fn complete_head(start: usize, out: &mut [u8]) -> Result<(), ItemError> {
+    let length = out.len() - start - HEAD_BYTES;
+    check_length(length).map(|()| write_u24(out, start + 1, length))
+}
+
+#[inline]
 fn check_length(size: usize) -> Result<(), ItemError> {
     let limit = ENCODED_ITEM_BYTES_MAX;
     if size > limit { Err(ItemError::TooLarge { size, limit }) } else { Ok(()) }

@@ -65,8 +65,11 @@ pub(crate) fn push_u24(out: &mut Vec<u8>, length: usize) {
 /// Appends a value's head.
 #[inline]
 pub(crate) fn push_head(out: &mut Vec<u8>, tag: u8, payload_bytes: usize) {
-    out.push(tag);
-    push_u24(out, payload_bytes);
+    assert!(
+        payload_bytes <= LENGTH_MAX,
+        "a value of {payload_bytes} bytes exceeds 24 bits of length"
+    );
+    out.extend_from_slice(&((payload_bytes as u32) << 8 | u32::from(tag)).to_le_bytes());
 }
 
 /// Bytes of the value that starts `bytes`, head included.

@@ -2,9 +2,9 @@
 //!
 //! An item stays in one encoding from the client to the disk and back. The same bytes travel in the
 //! frame, are validated once, go into the WAL, are stored in the B-tree's leaf, and are read in
-//! place. [`Item`] and [`Value`] are the owned form, for clients, tests and the rare update that
-//! rebuilds nested values. [`ItemRef`] and [`ValueRef`] are views into the buffer, which the hot
-//! path uses.
+//! place. [`Item`] and [`Value`] are the owned form, for clients and tests. [`ItemRef`] and
+//! [`ValueRef`] are views into the buffer, which the hot path uses. A [`Span`] reads bytes that
+//! have not been validated.
 //!
 //! # Layout
 //!
@@ -67,6 +67,7 @@ mod access;
 mod container;
 mod error;
 mod format;
+mod span;
 mod validate;
 mod value;
 mod view;
@@ -78,6 +79,7 @@ mod tests;
 pub use container::{Container, ContainerWriter};
 pub use error::ItemError;
 pub use number::{Number, NumberError, NumberRef};
+pub use span::{Span, Tag};
 pub use value::{Item, Map, Value};
 pub use view::{
     Attributes, Elements, EncodedAttributes, EncodedElements, ItemRef, ListRef, MapRef, Members,
@@ -85,5 +87,6 @@ pub use view::{
 };
 pub use writer::ItemWriter;
 
+pub(crate) use container::write_sorted_set;
 pub(crate) use format::{TAG_B, TAG_N, TAG_S};
 pub(crate) use view::RawValue;

@@ -29,7 +29,6 @@
 use core::cmp::Ordering;
 use core::fmt;
 use core::hash::{Hash, Hasher};
-use core::str::FromStr;
 
 use crate::limits::NUMBER_DIGITS_MAX;
 
@@ -87,13 +86,26 @@ pub struct Number {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NumberRef<'a>(&'a [u8]);
 
-/// A number taken apart: `d0.d1d2... x 10^exponent`, first and last digit not zero; no digits for
-/// zero.
-struct Digits {
-    negative: bool,
-    count: usize,
-    digits: [u8; 2 * PAIRS_MAX],
-    exponent: i32,
+/// A number taken apart into its digits of base 100. Zero has none.
+#[derive(Clone, Copy)]
+struct Pairs<'a> {
+    is_negative: bool,
+    /// As they are stored.
+    bytes: &'a [u8],
+    /// The pairs before the decimal point. If it is negative, so many pairs of zeros follow the point.
+    before_point: i32,
+}
+
+impl Pairs<'_> {
+    #[inline(always)]
+    fn value(self, byte: u8) -> u8 {
+        if self.is_negative { COMPLEMENT.wrapping_sub(byte) } else { byte }
+    }
+
+    /// The integer that up to nine of the pairs make up.
+    fn join(self, bytes: &[u8]) -> u64 {
+        bytes.iter().fold(0, |high, byte| high * 100 + u64::from(self.value(*byte)))
+    }
 }
 
 impl Number {
@@ -142,15 +154,12 @@ impl Number {
             let part_start = start.saturating_sub(19);
             while part > 0 || (!last && start > part_start) {
                 start -= 1;
-                digits[start] = (part % 10) as u8;
+                digits[start] = b'0' + (part % 10) as u8;
                 part /= 10;
             }
             rest = higher;
         }
-        let all = &digits[start..];
-        let zeros = all.iter().rev().take_while(|&&digit| digit == 0).count();
-        let top = exponent.saturating_add(all.len() as i32 - 1);
-        pack(negative, &all[..all.len() - zeros], top)
+        pack(negative, &digits[start..], &[], exponent.into())
     }
 
     /// The exact sum.
@@ -268,6 +277,17 @@ impl<'a> NumberRef<'a> {
         Number::copy(self.0)
     }
 
+    /// None if the bytes are empty, or a negative number lacks its end.
+    #[inline(always)]
+    fn pairs(self) -> Option<Pairs<'a>> {
+        let (is_negative, first, bytes) = match self.0 {
+            [first @ ZERO..=u8::MAX, bytes @ ..] => (false, *first, bytes),
+            [first, bytes @ .., NEGATIVE_END] => (true, !*first, bytes),
+            _ => return None,
+        };
+        Some(Pairs { is_negative, bytes, before_point: i32::from(first) - PAIR_EXPONENT_BIAS + 1 })
+    }
+
     /// Rounds its first nine pairs to f64 and that to f32, alike on every CPU. None if it is too large.
     pub(crate) fn to_f32(self) -> Option<f32> {
         static POWERS: [f64; 80] = {
@@ -278,60 +298,29 @@ impl<'a> NumberRef<'a> {
             }
             powers
         };
-        let (bytes, negative) = (self.0, self.0[0] < ZERO);
-        let first = if negative { !bytes[0] } else { bytes[0] };
-        let pairs = &bytes[1..(bytes.len() - usize::from(negative)).min(10)];
-        let pair_of = |byte: u8| u64::from(if negative { COMPLEMENT - byte } else { byte });
-        let whole = pairs.iter().fold(0, |whole, byte| whole * 100 + pair_of(*byte)) as f64;
-        let exponent = i32::from(first) - PAIR_EXPONENT_BIAS + 1 - pairs.len() as i32;
+        let pairs = self.pairs()?;
+        let (negative, bytes) = (pairs.is_negative, &pairs.bytes[..pairs.bytes.len().min(9)]);
+        let whole = pairs.join(bytes) as f64;
+        let exponent = pairs.before_point - bytes.len() as i32;
         let power = POWERS[exponent.unsigned_abs() as usize];
         let magnitude = if exponent < 0 { whole / power } else { whole * power } as f32;
         magnitude.is_finite().then_some(if negative { -magnitude } else { magnitude })
     }
 
-    fn digits(&self) -> Digits {
-        let bytes = self.0;
-        let mut unpacked =
-            Digits { negative: bytes[0] < ZERO, count: 0, digits: [0; 2 * PAIRS_MAX], exponent: 0 };
-        if bytes.len() == 1 {
-            return unpacked;
-        }
-        let negative = unpacked.negative;
-        let first = if negative { !bytes[0] } else { bytes[0] };
-        let pairs = if negative { &bytes[1..bytes.len() - 1] } else { &bytes[1..] };
-        let pair_of = |byte: u8| if negative { COMPLEMENT - byte } else { byte };
-        unpacked.exponent = 2 * (i32::from(first) - PAIR_EXPONENT_BIAS);
-        let mut push = |digit: u8| {
-            unpacked.digits[unpacked.count] = digit;
-            unpacked.count += 1;
-        };
-        for (index, &byte) in pairs.iter().enumerate() {
-            let pair = pair_of(byte);
-            if index > 0 || pair >= 10 {
-                push(pair / 10);
-            }
-            if index + 1 < pairs.len() || !pair.is_multiple_of(10) {
-                push(pair % 10);
-            }
-        }
-        if pair_of(pairs[0]) >= 10 {
-            unpacked.exponent += 1;
-        }
-        unpacked
-    }
-
     /// Sign, coefficient and the exponent of its last digit.
     fn parts(&self) -> (bool, u128, i32) {
-        let unpacked = self.digits();
-        let coefficient = unpacked.digits[..unpacked.count]
-            .chunks(19)
-            .map(|half| {
-                let value = half.iter().fold(0u64, |value, &digit| value * 10 + u64::from(digit));
-                (value, 10u64.pow(half.len() as u32))
-            })
-            .fold(0u128, |whole, (half, shift)| whole * u128::from(shift) + u128::from(half));
-        let last = unpacked.exponent - (unpacked.count as i32 - 1).max(0);
-        (unpacked.negative, coefficient, last)
+        let pairs = self.pairs().expect("the number was validated");
+        let Some((&last, rest)) = pairs.bytes.split_last() else { return (false, 0, 0) };
+        // Nine pairs at a time, because 128-bit multiplication is slow.
+        let rest = rest.chunks(9).fold(0, |high, low| {
+            high * u128::from(100u64.pow(low.len() as u32)) + u128::from(pairs.join(low))
+        });
+        let (last, exponent) =
+            (pairs.value(last), 2 * (pairs.before_point - pairs.bytes.len() as i32));
+        match last % 10 {
+            0 => (pairs.is_negative, rest * 10 + u128::from(last / 10), exponent + 1),
+            _ => (pairs.is_negative, rest * 100 + u128::from(last), exponent),
+        }
     }
 
     fn whole(&self) -> Option<(bool, u128)> {
@@ -344,35 +333,59 @@ fn scale(coefficient: u128, by: i32) -> Option<u128> {
     coefficient.checked_mul(10u128.checked_pow(by as u32)?)
 }
 
-/// Builds the byte form from digits without leading or trailing zeros.
-fn pack(negative: bool, digits: &[u8], exponent: i32) -> Result<Number, NumberError> {
-    if digits.is_empty() {
-        return Ok(Number::ZERO);
+/// Builds the byte form of `whole.fraction x 10^exponent`. Both parts are ASCII digits.
+#[inline(always)]
+fn pack(
+    negative: bool,
+    mut whole: &[u8],
+    mut fraction: &[u8],
+    exponent: i64,
+) -> Result<Number, NumberError> {
+    while let [b'0', rest @ ..] = whole {
+        whole = rest;
     }
-    debug_assert!(digits[0] != 0 && digits[digits.len() - 1] != 0);
-    if digits.len() > NUMBER_DIGITS_MAX {
-        return Err(NumberError::TooManyDigits);
+    while let [rest @ .., b'0'] = fraction {
+        fraction = rest;
     }
-    if exponent > EXPONENT_MAX {
-        return Err(NumberError::Overflow);
+    // Of the first digit that is not zero.
+    let mut exponent = exponent.saturating_add(whole.len() as i64 - 1);
+    while let ([], [b'0', rest @ ..]) = (whole, fraction) {
+        (fraction, exponent) = (rest, exponent.saturating_sub(1));
     }
-    if exponent < EXPONENT_MIN {
-        return Err(NumberError::Underflow);
+    while let ([rest @ .., b'0'], []) = (whole, fraction) {
+        whole = rest;
+    }
+    match whole.len() + fraction.len() {
+        0 => return Ok(Number::ZERO),
+        count if count > NUMBER_DIGITS_MAX => return Err(NumberError::TooManyDigits),
+        _ if exponent > EXPONENT_MAX.into() => return Err(NumberError::Overflow),
+        _ if exponent < EXPONENT_MIN.into() => return Err(NumberError::Underflow),
+        _ => {}
     }
     let mut bytes = [0u8; NUMBER_BYTES_MAX];
-    let first = (exponent.div_euclid(2) + PAIR_EXPONENT_BIAS) as u8;
+    let first = ((exponent as i32).div_euclid(2) + PAIR_EXPONENT_BIAS) as u8;
     bytes[0] = if negative { !first } else { first };
     let mut length = 1;
-    let mut push = |pair: u8| {
+    let mut push = |tens: u8, ones: u8| {
+        let pair = (tens & 15) * 10 + (ones & 15);
         bytes[length] = if negative { COMPLEMENT - pair } else { pair };
         length += 1;
     };
-    let alone = usize::from(exponent.rem_euclid(2) == 0);
-    if alone == 1 {
-        push(digits[0]);
+    // The tens of a pair whose ones have not been read yet.
+    let mut begun = (exponent % 2 == 0).then_some(0);
+    for mut digits in [whole, fraction] {
+        if let (Some(tens), [ones, rest @ ..]) = (begun, digits) {
+            push(tens, *ones);
+            (digits, begun) = (rest, None);
+        }
+        while let [tens, ones, rest @ ..] = digits {
+            push(*tens, *ones);
+            digits = rest;
+        }
+        begun = begun.or(digits.first().copied());
     }
-    for pair in digits[alone..].chunks(2) {
-        push(pair[0] * 10 + pair.get(1).copied().unwrap_or(0));
+    if let Some(tens) = begun {
+        push(tens, 0);
     }
     if negative {
         bytes[length] = NEGATIVE_END;
@@ -399,127 +412,6 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), NumberError> {
     }
     let digits = 2 * pairs.len() - usize::from(first < 10) - usize::from(last.is_multiple_of(10));
     if digits > NUMBER_DIGITS_MAX { Err(NumberError::NotCanonical) } else { Ok(()) }
-}
-
-impl FromStr for Number {
-    type Err = NumberError;
-
-    /// `[+-] digits [. digits] [(e|E) [+-] digits]`, with at least one digit before or after the
-    /// point. Zeros at either end do not count as digits.
-    fn from_str(text: &str) -> Result<Number, NumberError> {
-        let text = text.as_bytes();
-        let not_a_number = |offset: usize| NumberError::NotANumber { offset };
-        let mut at = 0;
-        let negative = match text.first() {
-            Some(sign @ (b'+' | b'-')) => {
-                at = 1;
-                *sign == b'-'
-            }
-            _ => false,
-        };
-
-        let mut digits = [0u8; NUMBER_DIGITS_MAX];
-        let mut count = 0usize; // digits from the first to the last that is not zero
-        let mut zeros = 0usize; // seen after them, trailing unless another digit follows
-        let mut exponent = 0i64; // of the first digit
-        let mut seen = false;
-        let mut point = false;
-        while let Some(&byte) = text.get(at) {
-            match byte {
-                b'0'..=b'9' => {
-                    seen = true;
-                    if byte == b'0' {
-                        if count > 0 {
-                            zeros += 1;
-                        }
-                    } else {
-                        for digit in core::iter::repeat_n(0, zeros).chain([byte - b'0']) {
-                            if count < NUMBER_DIGITS_MAX {
-                                digits[count] = digit;
-                            }
-                            count += 1;
-                        }
-                        zeros = 0;
-                    }
-                    // The exponent counts places: down before the first digit of a fraction, up
-                    // after the first digit of a whole part.
-                    let first = count == 1 && byte != b'0';
-                    if point && (count == 0 || first) {
-                        exponent -= 1;
-                    } else if !point && count > 0 && !first {
-                        exponent += 1;
-                    }
-                }
-                b'.' if !point => point = true,
-                b'e' | b'E' => break,
-                _ => return Err(not_a_number(at)),
-            }
-            at += 1;
-        }
-        if !seen {
-            return Err(not_a_number(at));
-        }
-        if at < text.len() {
-            exponent = exponent.saturating_add(parse_exponent(text, at + 1)?);
-        }
-        if count > NUMBER_DIGITS_MAX {
-            return Err(NumberError::TooManyDigits);
-        }
-        let exponent = exponent.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32;
-        pack(negative, &digits[..count], exponent)
-    }
-}
-
-fn parse_exponent(text: &[u8], mut at: usize) -> Result<i64, NumberError> {
-    let negative = match text.get(at) {
-        Some(sign @ (b'+' | b'-')) => {
-            at += 1;
-            *sign == b'-'
-        }
-        _ => false,
-    };
-    if at == text.len() {
-        return Err(NumberError::NotANumber { offset: at });
-    }
-    let mut value = 0i64;
-    for (offset, &byte) in text.iter().enumerate().skip(at) {
-        if !byte.is_ascii_digit() {
-            return Err(NumberError::NotANumber { offset });
-        }
-        value = value.saturating_mul(10).saturating_add(i64::from(byte - b'0'));
-    }
-    Ok(if negative { -value } else { value })
-}
-
-impl fmt::Display for NumberRef<'_> {
-    /// DynamoDB's form: plain digits, no exponent, no needless zeros.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const TEXT_BYTES_MAX: usize = 3 + 130 + NUMBER_DIGITS_MAX;
-        let unpacked = self.digits();
-        let mut text = [b'0'; TEXT_BYTES_MAX];
-        let mut length = 0;
-        let mut push = |byte: u8| {
-            text[length] = byte;
-            length += 1;
-        };
-        if unpacked.count == 0 {
-            return f.write_str("0");
-        }
-        if unpacked.negative {
-            push(b'-');
-        }
-        let whole = unpacked.exponent.max(0);
-        let lowest = unpacked.exponent - (unpacked.count as i32 - 1);
-        for place in (lowest.min(0)..=whole).rev() {
-            if place == -1 {
-                push(b'.');
-            }
-            let index = unpacked.exponent - place;
-            let digit = usize::try_from(index).ok().filter(|&index| index < unpacked.count);
-            push(b'0' + digit.map_or(0, |index| unpacked.digits[index]));
-        }
-        f.write_str(core::str::from_utf8(&text[..length]).map_err(|_| fmt::Error)?)
-    }
 }
 
 impl fmt::Debug for NumberRef<'_> {
@@ -585,6 +477,8 @@ macro_rules! from_integer {
     )*};
 }
 from_integer!(i32, u32, i64, u64);
+
+mod text;
 
 #[cfg(test)]
 mod tests;

@@ -15,8 +15,9 @@
 //! as they are stored, on each side of the decimal point (1.5 has two). That is exactly the length
 //! of [`Number::as_bytes`](super::Number::as_bytes), so the size needs no decoding.
 
+use super::format::{TAG_B, TAG_BS, TAG_L, TAG_M, TAG_N, TAG_NS, TAG_S, TAG_SS};
 use super::value::{Map, Value};
-use super::view::{ValueRef, split_entry};
+use super::view::{EncodedElements, Members, RawValue, ValueRef, split_entry};
 
 /// Overhead of a map or list.
 pub(crate) const CONTAINER_BYTES: usize = 3;
@@ -54,33 +55,56 @@ impl ValueRef<'_> {
     /// Size by DynamoDB's rule; walks nested values.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
-        match self {
-            ValueRef::S(text) => text.len(),
-            ValueRef::N(number) => number.as_bytes().len(),
-            ValueRef::B(bytes) => bytes.len(),
-            ValueRef::Bool(_) | ValueRef::Null => SCALAR_BYTES,
-            ValueRef::M(map) => {
-                let (mut size, mut entries) = (CONTAINER_BYTES, map.entries);
-                while !entries.is_empty() {
-                    let (name, value, rest) = split_entry(entries);
-                    size += ELEMENT_BYTES + name.len() + size_of_encoded(value);
-                    entries = rest;
-                }
-                size
-            }
-            ValueRef::L(list) => {
-                let element = |value: ValueRef<'_>| ELEMENT_BYTES + value.size_bytes();
-                CONTAINER_BYTES + list.iter().map(element).sum::<usize>()
-            }
-            ValueRef::Ss(set) | ValueRef::Ns(set) | ValueRef::Bs(set) => {
-                set.iter().map(<[u8]>::len).sum()
-            }
-        }
+        self.raw().measure().size
     }
 }
 
-/// A value's size by DynamoDB's rule, without another check of a text's UTF-8.
+/// What the limits of an item apply to.
+#[derive(Clone, Copy)]
+pub(crate) struct Measure {
+    /// By DynamoDB's rule.
+    pub(crate) size: usize,
+    /// Maps and lists around the innermost value, the value itself included.
+    pub(crate) nesting: usize,
+}
+
+impl RawValue<'_> {
+    /// Walks nested values, and reads only their heads.
+    #[inline(always)]
+    pub(crate) fn measure(self) -> Measure {
+        match self.tag {
+            TAG_S | TAG_N | TAG_B => Measure { size: self.payload.len(), nesting: 0 },
+            _ => self.measure_other(),
+        }
+    }
+
+    fn measure_other(self) -> Measure {
+        let (mut size, mut deepest, mut rest) = (CONTAINER_BYTES, 0, self.payload);
+        let mut add = |name: &[u8], value: &[u8]| {
+            let inner = RawValue::new(value).measure();
+            size += ELEMENT_BYTES + name.len() + inner.size;
+            deepest = inner.nesting.max(deepest);
+        };
+        match self.tag {
+            TAG_M => {
+                while !rest.is_empty() {
+                    let (name, value, after) = split_entry(rest);
+                    add(name, value);
+                    rest = after;
+                }
+            }
+            TAG_L => EncodedElements { rest }.for_each(|value| add(&[], value)),
+            TAG_SS | TAG_NS | TAG_BS => {
+                return Measure { size: Members { rest }.map(<[u8]>::len).sum(), nesting: 0 };
+            }
+            _ => return Measure { size: SCALAR_BYTES, nesting: 0 },
+        }
+        Measure { size, nesting: deepest + 1 }
+    }
+}
+
+/// The size of a valid value by DynamoDB's rule.
 #[inline(always)]
-pub(super) fn size_of_encoded(value: &[u8]) -> usize {
-    ValueRef::text_bytes(value).map_or_else(|| ValueRef::trusted(value).size_bytes(), <[u8]>::len)
+pub(crate) fn size_of_encoded(value: &[u8]) -> usize {
+    RawValue::new(value).measure().size
 }

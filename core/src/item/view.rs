@@ -214,16 +214,6 @@ impl<'a> ValueRef<'a> {
         Ok(ValueRef::trusted(bytes))
     }
 
-    /// Maps and lists around its innermost value, itself included; 0 if it is neither.
-    pub(crate) fn nesting(&self) -> usize {
-        let deepest = match self {
-            ValueRef::M(map) => map.iter().map(|(_, value)| value.nesting()).max(),
-            ValueRef::L(list) => list.iter().map(|value| value.nesting()).max(),
-            _ => return 0,
-        };
-        1 + deepest.unwrap_or(0)
-    }
-
     /// A view of the encoding of one value that was validated earlier.
     ///
     /// # Panics
@@ -232,13 +222,6 @@ impl<'a> ValueRef<'a> {
     #[must_use]
     pub fn trusted(encoded: &'a [u8]) -> ValueRef<'a> {
         RawValue::new(encoded).view()
-    }
-
-    /// The UTF-8 of a validated value, without checking it again. None unless the value is text.
-    #[inline]
-    #[must_use]
-    pub fn text_bytes(encoded: &[u8]) -> Option<&[u8]> {
-        (encoded[0] == TAG_S).then(|| &encoded[HEAD_BYTES..])
     }
 
     /// The owned form.
@@ -264,6 +247,7 @@ impl<'a> ValueRef<'a> {
     }
 
     /// Appends the value's encoding.
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         let RawValue { tag, payload } = self.raw();
         push_head(out, tag, payload.len());
@@ -304,7 +288,8 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    fn raw(&self) -> RawValue<'a> {
+    #[inline]
+    pub(crate) fn raw(&self) -> RawValue<'a> {
         let (tag, payload): (u8, &'a [u8]) = match *self {
             ValueRef::S(text) => (TAG_S, text.as_bytes()),
             ValueRef::N(number) => (TAG_N, number.as_bytes()),
@@ -436,7 +421,7 @@ impl FusedIterator for Attributes<'_> {}
 /// Names and encoded values.
 #[derive(Clone)]
 pub struct EncodedAttributes<'a> {
-    rest: &'a [u8],
+    pub(super) rest: &'a [u8],
 }
 
 impl<'a> EncodedAttributes<'a> {
@@ -449,6 +434,31 @@ impl<'a> EncodedAttributes<'a> {
         let (name, value, rest) = split_entry(self.rest);
         self.rest = rest;
         Some((name, value))
+    }
+
+    /// Takes the entries before `name`, as they are encoded, and then the value of `name` if there is one.
+    pub(crate) fn take_through(&mut self, name: &str) -> (&'a [u8], Option<&'a [u8]>) {
+        let (all, mut found) = (self.rest, None);
+        let mut ahead = self.clone();
+        while let Some((own, value)) = ahead.next_bytes() {
+            match own.cmp(name.as_bytes()) {
+                Ordering::Less => self.rest = ahead.rest,
+                order => {
+                    found = order.is_eq().then_some(value);
+                    break;
+                }
+            }
+        }
+        let before = &all[..all.len() - self.rest.len()];
+        if found.is_some() {
+            *self = ahead;
+        }
+        (before, found)
+    }
+
+    /// The remaining entries, as they are encoded.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.rest
     }
 
     fn count_entries(mut self) -> usize {
@@ -489,7 +499,21 @@ impl FusedIterator for Elements<'_> {}
 /// Encoded values of a list.
 #[derive(Clone)]
 pub struct EncodedElements<'a> {
-    rest: &'a [u8],
+    pub(super) rest: &'a [u8],
+}
+
+impl<'a> EncodedElements<'a> {
+    /// Takes up to `count` elements, as they are encoded.
+    pub(crate) fn take_encoded(&mut self, count: usize) -> &'a [u8] {
+        let all = self.rest;
+        self.by_ref().take(count).for_each(drop);
+        &all[..all.len() - self.rest.len()]
+    }
+
+    /// The remaining elements, as they are encoded.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
 }
 
 impl<'a> Iterator for EncodedElements<'a> {
@@ -511,7 +535,7 @@ impl FusedIterator for EncodedElements<'_> {}
 /// Members of a set.
 #[derive(Clone)]
 pub struct Members<'a> {
-    rest: &'a [u8],
+    pub(super) rest: &'a [u8],
 }
 
 impl<'a> Iterator for Members<'a> {

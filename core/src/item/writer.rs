@@ -40,19 +40,47 @@ impl<'b> ItemWriter<'b> {
 
     /// Appends an attribute.
     pub fn push(&mut self, name: &str, value: ValueRef<'_>) -> Result<(), ItemError> {
-        self.push_name(name, value.size_bytes())?;
+        self.check_name(name)?;
+        self.count(name.len() + value.size_bytes())?;
+        self.write_name(name);
         value.encode(self.out);
         Ok(())
     }
 
     /// Appends an attribute whose value is encoded and valid, as `get_encoded` gives it.
     pub fn push_encoded(&mut self, name: &str, encoded: &[u8]) -> Result<(), ItemError> {
-        self.push_name(name, size_of_encoded(encoded))?;
+        self.check_name(name)?;
+        self.count(name.len() + size_of_encoded(encoded))?;
+        self.write_name(name);
         self.out.extend_from_slice(encoded);
         Ok(())
     }
 
-    fn push_name(&mut self, name: &str, value_size: usize) -> Result<(), ItemError> {
+    /// Appends an attribute whose value `write` appends to the buffer. `write` returns the value's size. After an
+    /// error, the item cannot be finished.
+    pub(crate) fn push_with<E: From<ItemError>>(
+        &mut self,
+        name: &str,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<usize, E>,
+    ) -> Result<(), E> {
+        self.check_name(name)?;
+        self.write_name(name);
+        let value_size = write(self.out)?;
+        Ok(self.count(name.len() + value_size)?)
+    }
+
+    #[inline]
+    fn count(&mut self, bytes: usize) -> Result<(), ItemError> {
+        let (size, limit) = (self.size + bytes, ITEM_BYTES_MAX);
+        if size > limit {
+            return Err(ItemError::TooLarge { size, limit });
+        }
+        self.size = size;
+        Ok(())
+    }
+
+    #[inline]
+    fn check_name(&self, name: &str) -> Result<(), ItemError> {
         if name.is_empty() {
             return Err(ItemError::EmptyName);
         }
@@ -62,16 +90,15 @@ impl<'b> ItemWriter<'b> {
         if name.as_bytes() <= &self.out[self.name.clone()] {
             return Err(ItemError::NameOrder { offset: self.out.len() - self.start });
         }
-        let size = self.size + name.len() + value_size;
-        if size > ITEM_BYTES_MAX {
-            return Err(ItemError::TooLarge { size, limit: ITEM_BYTES_MAX });
-        }
-        self.size = size;
+        Ok(())
+    }
+
+    #[inline]
+    fn write_name(&mut self, name: &str) {
         self.out.extend_from_slice(&(name.len() as u16).to_le_bytes());
         let start = self.out.len();
         self.out.extend_from_slice(name.as_bytes());
         self.name = start..self.out.len();
-        Ok(())
     }
 
     /// Completes the header and returns the item's bytes, which stay at the end of the buffer.

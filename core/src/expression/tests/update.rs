@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::expression::{
@@ -380,6 +381,8 @@ impl Sparse {
 enum Change {
     Set(Value),
     Copy(Path),
+    Append(Value),
+    Prepend(Value),
     Remove,
     Add(Value),
     Delete(Value),
@@ -393,6 +396,12 @@ fn oracle(changes: &[(Path, Change)], old: &Item) -> Option<Item> {
         let value = match (change, current) {
             (Change::Set(value), _) | (Change::Add(value), None) => Some(value.clone()),
             (Change::Copy(from), _) => Some(lookup(old, from)?.clone()),
+            (Change::Append(more), _) => {
+                Some(Value::L([current?.as_list()?, more.as_list()?].concat()))
+            }
+            (Change::Prepend(more), _) => {
+                Some(Value::L([more.as_list()?, current?.as_list()?].concat()))
+            }
             (Change::Remove, _) | (Change::Delete(_), None) => None,
             (Change::Add(Value::N(value)), Some(Value::N(current))) => {
                 Some(Value::N(current.checked_add(value).ok()?))
@@ -440,24 +449,59 @@ fn draft(changes: &[(Path, Change)]) -> Draft {
     changes.iter().cloned().fold(new(), |draft, (target, change)| match change {
         Change::Set(value) => draft.set(target, value),
         Change::Copy(from) => draft.set(target, from),
+        Change::Append(more) => draft.set(target.clone(), SetValue::list_append(target, more)),
+        Change::Prepend(more) => draft.set(target.clone(), SetValue::list_append(more, target)),
         Change::Remove => draft.remove(target),
         Change::Add(value) => draft.add(target, value),
         Change::Delete(value) => draft.delete(target, value),
     })
 }
 
-/// Changes whose targets do not overlap.
+fn without_overlaps(changes: Vec<(Path, Change)>) -> Vec<(Path, Change)> {
+    let mut kept = Vec::new();
+    for change in changes {
+        kept.push(change);
+        if draft(&kept).compile().is_err() {
+            kept.pop();
+        }
+    }
+    kept
+}
+
 fn any_changes() -> impl Strategy<Value = Vec<(Path, Change)>> {
-    prop::collection::vec((any_path(), any_change()), 1..6).prop_map(|changes| {
-        let mut kept: Vec<(Path, Change)> = Vec::new();
-        for change in changes {
-            kept.push(change);
-            if draft(&kept).compile().is_err() {
-                kept.pop();
+    prop::collection::vec((any_path(), any_change()), 1..6).prop_map(without_overlaps)
+}
+
+/// Collects changes that succeed at `path` and inside it. Random paths seldom exist.
+fn fitting_changes(path: Path, value: &Value, given: &[Value], all: &mut Vec<(Path, Change)>) {
+    let mut changes = vec![Change::Remove, Change::Set(given[0].clone())];
+    let same_type = given.iter().filter(|it| it.type_name() == value.type_name()).cloned();
+    match value {
+        Value::M(map) => {
+            for name in ["0", "a", "aa", "b", "c", "d"] {
+                match map.get(name) {
+                    Some(inner) => fitting_changes(path.clone().entry(name), inner, given, all),
+                    None => all.push((path.clone().entry(name), Change::Set(given[1].clone()))),
+                }
             }
         }
-        kept
-    })
+        Value::L(list) => {
+            for (index, inner) in (0..).zip(list) {
+                fitting_changes(path.clone().element(index), inner, given, all);
+            }
+            let beyond = [0, 2].map(|gap| path.clone().element(list.len() as u32 + gap));
+            all.extend(beyond.into_iter().zip(given.iter().cloned().map(Change::Set)));
+            changes.extend(
+                [Change::Append, Change::Prepend].map(|it| it(Value::L(given[..2].into()))),
+            );
+        }
+        Value::N(_) => changes.extend(same_type.map(Change::Add)),
+        Value::Ss(_) | Value::Ns(_) | Value::Bs(_) => {
+            changes.extend(same_type.flat_map(|it| [Change::Add(it.clone()), Change::Delete(it)]));
+        }
+        _ => {}
+    }
+    all.extend(changes.into_iter().map(|change| (path.clone(), change)));
 }
 
 pub(super) fn any_update() -> impl Strategy<Value = Update> {
@@ -478,5 +522,29 @@ proptest! {
             Some(expected) => prop_assert_eq!(found.unwrap().unwrap(), expected),
             None => prop_assert!(found.is_err(), "{:?}", found),
         }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 3000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    /// Replicas and their archives are compared by these bytes.
+    #[test]
+    fn a_spliced_item_has_the_bytes_of_the_oracles_item(
+        old in any_item(),
+        values in prop::collection::vec(any_value(), 2),
+        sets in prop::collection::vec(any_set(), 4),
+        picks in prop::collection::vec(any::<prop::sample::Index>(), 1..8),
+    ) {
+        let (given, mut all) = ([values, sets].concat(), vec![(path("z"), Change::Remove)]);
+        for (name, value) in &old.0 {
+            fitting_changes(Path::attribute(name), value, &given, &mut all);
+        }
+        let changes = without_overlaps(picks.iter().map(|it| it.get(&all).clone()).collect());
+        let expected = oracle(&changes, &old).unwrap().to_bytes().unwrap();
+        let found = with_update(&draft(&changes).compile().unwrap(), |update| {
+            with_item(&old, |old| Some(update.apply_into(Some(old), old, &mut vec![9]).ok()??.to_vec()))
+        });
+        prop_assert_eq!(found, Some(expected), "{:?}", changes);
     }
 }

@@ -120,6 +120,9 @@ proptest! {
         prop_assert_eq!(parsed.map(|number| number.to_string()), grid.expected(), "{}", text);
         if let Ok(number) = parsed {
             prop_assert_eq!(Number::from_bytes(number.as_bytes()), Ok(number));
+            let mut text = b"x".to_vec();
+            prop_assert_eq!(NumberRef::write_text(number.as_bytes(), &mut text), Some(()));
+            prop_assert_eq!(text, format!("x{number}").into_bytes());
             prop_assert_eq!(parse(&number.to_string()), Ok(number));
             prop_assert_eq!(number.is_negative(), grid.negative);
             prop_assert_eq!(number.is_zero(), grid.is_zero());
@@ -165,7 +168,11 @@ proptest! {
     fn accepted_bytes_are_canonical(bytes in proptest::collection::vec(
         prop_oneof![Just(0u8), Just(0x7f), Just(0x80), Just(0xff), 0u8..100, 154u8..=255], 0..24,
     )) {
+        let mut text = b"x".to_vec();
+        let text = NumberRef::write_text(&bytes, &mut text).map(|()| &text[1..]);
+        prop_assert!(text.is_none_or(|it| str::from_utf8(it).is_ok_and(|it| it.parse::<f64>().is_ok())));
         if let Ok(number) = Number::from_bytes(&bytes) {
+            prop_assert_eq!(text.map(<[u8]>::to_vec), Some(number.to_string().into_bytes()));
             prop_assert_eq!(parse(&number.to_string()), Ok(number));
             prop_assert_eq!(number.as_bytes(), bytes);
         }
