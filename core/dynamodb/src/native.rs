@@ -1,7 +1,7 @@
 //! Native requests and replies, as a router forwards them, and the exception for each native error.
 
 use forebay_core::admission::{Cause, Units};
-use forebay_core::item::ItemRef;
+use forebay_core::item::{ItemRef, Span};
 use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedGetReply, ArchivedLagging, ArchivedPageReply, EVENTUAL_VERSION,
@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::error::{Error, Exception, Result, capitalized};
-use crate::json::write_item;
+use crate::json::write_stored_item;
 
 /// A native request, before the router adds its own fields to the envelope.
 #[derive(Clone, Debug)]
@@ -253,7 +253,17 @@ where
     rkyv::access::<T, Failure>(archive).map_err(|_| unreadable())
 }
 
-/// Validates an item from a node.
+/// The size that an item from a node states.
+pub(crate) fn item_size(bytes: &[u8]) -> Result<usize> {
+    Span::of_item(bytes).map(|(_, size)| size).ok_or_else(unreadable)
+}
+
+/// The item from a node, if it has attributes.
+pub(crate) fn unless_empty(item: Option<&[u8]>) -> Result<Option<&[u8]>> {
+    Ok(if item.map_or(Ok(0), item_size)? == 0 { None } else { item })
+}
+
+/// Validates an item from a node. An item that is only passed on needs no validation: see [`write_stored_item`].
 pub(crate) fn item(bytes: &[u8]) -> Result<ItemRef<'_>> {
     ItemRef::validate(bytes).map_err(|_| unreadable())
 }
@@ -269,12 +279,9 @@ pub(crate) fn conflict() -> Error {
 
 pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
     let mut error = Error::new(Exception::ConditionalCheckFailed, "The conditional request failed");
-    match current.map(item) {
-        None => {}
-        Some(Err(unreadable)) => return unreadable,
-        Some(Ok(current)) => write_item(current, &mut error.member.insert(("Item", Vec::new())).1),
-    }
-    error
+    let written =
+        current.map(|it| write_stored_item(it, &mut error.member.insert(("Item", Vec::new())).1));
+    written.and_then(Result::err).unwrap_or(error)
 }
 
 fn throttled(limit: ExceededLimit, detail: &ErrorDetail, arn: &str) -> Error {

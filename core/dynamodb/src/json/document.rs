@@ -174,20 +174,25 @@ fn closer(first: u8) -> u8 {
 
 /// Advances to a quote, a backslash or a control character, or into the text's last 7 bytes. It tests 8 bytes at once.
 #[inline(always)]
-fn skip_plain(text: &[u8], mut at: usize) -> usize {
-    const ONES: u64 = u64::MAX / 255;
+pub(super) fn skip_plain(text: &[u8], mut at: usize) -> usize {
     while let Some(chunk) = text.get(at..).and_then(<[u8]>::first_chunk) {
-        let word = u64::from_le_bytes(*chunk);
-        // A subtraction sets the high bit of the first ASCII byte that is below the limit, and of no ASCII byte before.
-        let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit));
-        let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
-        let found = (equal(b'"') | equal(b'\\') | below(word, b' ')) & !word & (ONES << 7);
+        let found = mark_escaped(u64::from_le_bytes(*chunk));
         if found != 0 {
             return at + found.trailing_zeros() as usize / 8;
         }
         at += 8;
     }
     at
+}
+
+/// The high bit of the word's first quote, backslash or control character, and of no byte before it.
+#[inline(always)]
+pub(super) fn mark_escaped(word: u64) -> u64 {
+    const ONES: u64 = u64::MAX / 255;
+    // A subtraction sets the high bit of the first ASCII byte that is below the limit, and of no ASCII byte before.
+    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit));
+    let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    (equal(b'"') | equal(b'\\') | below(word, b' ')) & !word & (ONES << 7)
 }
 
 fn escape_bytes(text: &[u8]) -> Option<usize> {

@@ -4,6 +4,7 @@
 mod decode;
 mod document;
 mod encode;
+mod encode_item;
 mod owned;
 mod params;
 mod style;
@@ -12,7 +13,8 @@ mod value_types;
 
 pub(crate) use decode::{decode_item, decode_operand, decode_value, is_too_large, number};
 pub(crate) use document::{Document, Raw};
-pub(crate) use encode::{ObjectWriter, write_item, write_value};
+pub(crate) use encode::{ItemList, ObjectWriter};
+pub(crate) use encode_item::{write_item, write_stored_item, write_value};
 pub use owned::{item_from_json, item_to_json, value_from_json, value_to_json};
 pub(crate) use params::{Members, NamedArn, Params};
 pub(crate) use style::{Kind as Constraint, Style};

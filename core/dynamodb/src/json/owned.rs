@@ -3,8 +3,7 @@
 use forebay_core::item::{ItemRef, Value, ValueRef};
 use serde_json::value::RawValue;
 
-use super::encode::{write_item, write_value};
-use super::{Document, decode_item, decode_value};
+use super::{Document, decode_item, decode_value, write_item, write_value};
 
 /// Parses one attribute value, such as `{"N":"1"}`.
 ///

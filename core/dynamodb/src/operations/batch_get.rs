@@ -44,6 +44,12 @@ struct Read {
     outcome: Outcome,
 }
 
+impl Read {
+    fn found(&self) -> Option<&[u8]> {
+        if let Outcome::Found(item) = &self.outcome { Some(item) } else { None }
+    }
+}
+
 #[derive(Debug)]
 struct BatchGet {
     tables: Tables,
@@ -142,34 +148,33 @@ impl Operation for BatchGet {
         let read = &mut self.reads[index];
         let table_arn = || context.table_arn(&self.tables.names[read.table]);
         let found = reply.read_get(table_arn).and_then(|(reply, consumed)| {
-            Ok((reply.item.as_ref().map(|item| native::item(item)).transpose()?, consumed))
+            let item = reply.item.as_deref();
+            Ok((item, item.map_or(Ok(0), native::item_size)?, consumed))
         });
         match found {
             Err(error) => self.tally.failed(error),
-            Ok((item, consumed)) => {
+            Ok((item, size, consumed)) => {
                 self.tally.succeeded(read.table, consumed);
-                self.item_bytes += item.map_or(0, |item| item.size_bytes());
+                self.item_bytes += size;
                 read.outcome = match item {
                     None => Outcome::Absent,
                     Some(_) if self.item_bytes > RESPONSE_ITEM_BYTES_MAX => Outcome::Unprocessed,
-                    Some(item) => Outcome::Found(item.bytes().to_vec()),
+                    Some(item) => Outcome::Found(item.to_vec()),
                 };
             }
         }
-        Ok(if self.tally.is_complete()? { Next::Done(self.body()) } else { Next::Wait })
+        Ok(if self.tally.is_complete()? { Next::Done(self.body()?) } else { Next::Wait })
     }
 }
 
 impl BatchGet {
-    fn body(&self) -> Vec<u8> {
-        let (mut responses, mut unprocessed) = (ObjectWriter::new(), ObjectWriter::new());
+    fn body(&self) -> Result<Vec<u8>> {
+        let mut unprocessed = ObjectWriter::new();
+        let mut responses = ObjectWriter::new().begin_object("Responses");
+        responses.reserve(self.reads.iter().filter_map(Read::found).map(<[u8]>::len).sum());
         for (table, table_key) in self.tables.keys.iter().enumerate() {
             let reads = || self.reads.iter().filter(|read| read.table == table);
-            let found = reads().filter_map(|read| match &read.outcome {
-                Outcome::Found(item) => Some(ItemRef::trusted(item)),
-                _ => None,
-            });
-            responses.list(table_key, found, write_item);
+            responses.stored_items(table_key, reads().filter_map(Read::found))?;
             let left = || reads().filter(|read| read.outcome == Outcome::Unprocessed);
             if left().next().is_some() {
                 let mut request = ObjectWriter::new();
@@ -181,10 +186,9 @@ impl BatchGet {
                 unprocessed.object(table_key, request);
             }
         }
-        let mut body = ObjectWriter::new();
-        body.object("Responses", responses);
+        let mut body = responses.end_object();
         body.object("UnprocessedKeys", unprocessed);
         self.report.write_all(&mut body, &self.tables.keys, &self.tally.consumed);
-        body.finish()
+        Ok(body.finish())
     }
 }

@@ -69,12 +69,9 @@ impl Operation for Get {
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let [name] = &self.table_name;
         let (reply, consumed) = reply.read_get(|| context.table_arn(name))?;
-        // The JSON buffer is allocated at 1.5 times the size of the stored item. That leaves space for the Base64
-        // encoding of binary values, and for the JSON punctuation of most items.
-        let item_bytes = reply.item.as_ref().map_or(0, |item| item.len());
-        let mut body = ObjectWriter::with_capacity(128 + item_bytes * 3 / 2);
+        let mut body = ObjectWriter::new();
         if let Some(item) = reply.item.as_ref() {
-            body.item("Item", native::item(item)?);
+            body.stored_item("Item", item)?;
         }
         self.report.write(&mut body, context.as_given(name), consumed);
         Ok(Next::Done(body.finish()))
@@ -232,9 +229,8 @@ impl Write {
         let [name] = &self.table_name;
         let (written, units) =
             reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, || context.table_arn(name))?;
-        let attributes = written.attributes.as_ref().map(|item| native::item(item)).transpose()?;
-        if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
-            self.body.item("Attributes", attributes);
+        if let Some(attributes) = native::unless_empty(written.attributes.as_deref())? {
+            self.body.stored_item("Attributes", attributes)?;
         }
         let consumed = Consumed::new(units, reply.index_units()?);
         self.report.write(&mut self.body, context.as_given(name), consumed);

@@ -32,7 +32,7 @@ use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
-use crate::json::{ObjectWriter, Params, decode_item};
+use crate::json::{ItemList, ObjectWriter, Params, decode_item};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
 use crate::partiql::Columns;
 use entries::Entries;
@@ -72,8 +72,6 @@ enum Range {
 /// What has been read so far.
 #[derive(Debug, Default)]
 struct Progress {
-    /// JSON objects, separated by commas.
-    items: Vec<u8>,
     count: u64,
     scanned_count: u64,
     /// What counts towards 1 MB.
@@ -94,15 +92,6 @@ struct Progress {
     hashes: (u64, u64),
     /// Of the barrier's partitions, and then of the read's.
     lookahead: Lookahead,
-}
-
-impl Progress {
-    fn push(&mut self, columns: &Columns, item: ItemRef<'_>) {
-        if !self.items.is_empty() {
-            self.items.push(b',');
-        }
-        columns.write(item, &mut self.items);
-    }
 }
 
 #[derive(Debug)]
@@ -128,6 +117,8 @@ struct Page {
     /// A shard has served a part of the response.
     is_admitted: bool,
     progress: Progress,
+    /// The response so far. The ranges of a SELECT share it.
+    items: ItemList,
 }
 
 pub(super) fn query(params: &mut Params<'_>) -> Parsed {
@@ -206,6 +197,7 @@ impl Page {
             lookups: 0,
             is_admitted: false,
             progress: Progress::default(),
+            items: ItemList::default(),
         })
     }
 
@@ -228,8 +220,23 @@ impl Page {
         self.consistent || (self.index.is_some() && context.options.consistent_indexes)
     }
 
-    /// Checks the request against the schema of the table or index, and sends the first native request.
+    /// Whether the read must first wait until its index has the table's earlier writes.
+    fn needs_barrier(&self, context: &Context) -> bool {
+        IndexRead::of(context).is_some() && self.is_strong(context)
+    }
+
+    /// Sends the first native request.
     fn begin(&mut self, context: &Context) -> Result<Next> {
+        self.prepare(context)?;
+        if !self.needs_barrier(context) {
+            return Ok(self.request(context));
+        }
+        self.stage = Stage::Barrier { hash_first: 0 };
+        Ok(Next::send(self.barrier(context, &Position::Hash(0))))
+    }
+
+    /// Checks the request against the schema of the table or index, and finds the range's start.
+    fn prepare(&mut self, context: &Context) -> Result<()> {
         let (table, index) = (&context.tables[0], IndexRead::of(context));
         if self.consistent && index.is_some_and(|it| !it.index.is_local) {
             return Err(Error::validation(
@@ -279,13 +286,7 @@ impl Page {
                 self.progress.hashes = (first, last);
             }
         }
-        Ok(match index.filter(|_| self.is_strong(context)) {
-            Some(_) => {
-                self.stage = Stage::Barrier { hash_first: 0 };
-                Next::send(self.barrier(context, &Position::Hash(0)))
-            }
-            None => self.request(context),
-        })
+        Ok(())
     }
 
     /// Takes the system group's word on an index that MemDS did not show as ready.
@@ -387,10 +388,12 @@ impl Page {
         self.make_move(context, next)
     }
 
-    /// The native request for the rest of the page.
     fn request(&mut self, context: &Context) -> Next {
         self.stage = Stage::Reading;
+        Next::send(self.rest_of_page(context))
+    }
 
+    fn rest_of_page(&self, context: &Context) -> NativeRequest {
         let Progress { scanned_count, item_bytes, hashes: (hash_first, _), .. } = self.progress;
         // Shards know the rest of a page by its smaller budget, so an empty first part must lower it too.
         let budget_max = PAGE_ITEM_BYTES_MAX - usize::from(self.is_admitted);
@@ -414,7 +417,7 @@ impl Page {
             resume: self.progress.resume.as_deref(),
             is_eventual: !self.is_strong(context),
         };
-        Next::send(self.in_range(request, hash_first))
+        self.in_range(request, hash_first)
     }
 
     fn in_range(&self, request: PageRequest<'_>, hash_first: u64) -> NativeRequest {
@@ -447,22 +450,25 @@ impl Page {
             (row, framed) = rest
                 .split_at_checked(u32::from_le_bytes(*length) as usize)
                 .ok_or_else(unreadable)?;
-            rows.push(native::item(row)?);
+            rows.push(row);
         }
         let has_rows = self.entries.is_some() || !self.is_count_only();
         let count = if has_rows { page.count.to_native() as usize } else { 0 };
         let (rows, last_row) = rows.split_at(count.min(rows.len()));
         // A row's key does not yield its attributes, so a full page of an index ends with the last row read.
-        let last_key = last_row.last().map(|row| index.ok_or_else(unreadable)?.last_key(*row));
+        let last_key =
+            last_row.last().map(|row| index.ok_or_else(unreadable)?.last_key(native::item(row)?));
         let mut progress = Progress { last_key: last_key.transpose()?, ..take(&mut self.progress) };
+        let mut items = take(&mut self.items);
         if let Some((entries, index)) = self.entries.as_ref().zip(index) {
-            entries.take(rows, self, index, &mut progress)?;
+            entries.take(rows, self, index, &mut progress, &mut items)?;
         } else {
-            rows.iter().for_each(|row| progress.push(&self.columns, *row));
+            items.reserve(page.items.len());
+            rows.iter().try_for_each(|row| self.columns.write(row, items.element()))?;
             progress.count += u64::from(page.count.to_native());
             progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
         }
-        self.progress = progress;
+        (self.progress, self.items) = (progress, items);
         let is_one_item = self.is_one_item(table);
         let progress = &mut self.progress;
         progress.scanned_count += u64::from(page.scanned_count.to_native());
@@ -480,7 +486,7 @@ impl Page {
             if let Some(&item) = rows.last() {
                 let index_keys = index.into_iter().flat_map(|it| it.index.schema.keys());
                 progress.last_item_key =
-                    key_attributes(table.schema.keys().chain(index_keys), item);
+                    key_attributes(table.schema.keys().chain(index_keys), native::item(item)?);
             }
             let next = progress.lookahead.after_read(next, page.scanned_count == 0);
             return Ok(self.make_move(context, next));
@@ -515,13 +521,15 @@ impl Page {
         Consumed::new(fetched, [index])
     }
 
-    fn respond(&self, context: &Context) -> Next {
-        let Progress { items, count, scanned_count, last_key, .. } = &self.progress;
-        let mut body = ObjectWriter::new();
-        body.literal("Count", count);
-        if !self.is_count_only() {
-            body.list("Items", [items], |items, out| out.extend_from_slice(items));
+    /// The page of a statement has no body of its own.
+    fn respond(&mut self, context: &Context) -> Next {
+        if self.is_statement {
+            return Next::Done(Vec::new());
         }
+        let Progress { count, scanned_count, last_key, .. } = &self.progress;
+        let mut body =
+            if self.is_count_only() { ObjectWriter::new() } else { take(&mut self.items).finish() };
+        body.literal("Count", count);
         if let Some(key) = last_key {
             body.item("LastEvaluatedKey", ItemRef::trusted(key));
         }
@@ -630,6 +638,7 @@ impl Operation for Page {
     }
 
     fn start(&mut self, context: &Context) -> Result<Next> {
+        self.items = ItemList::default();
         if self.index.is_some() && !IndexRead::of(context).is_some_and(IndexRead::is_ready) {
             self.stage = Stage::Describing;
             return Ok(describe_request(&self.table_name[0]));

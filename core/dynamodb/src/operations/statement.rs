@@ -23,7 +23,7 @@ use super::write_request::{Action, WriteRequest};
 use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
 use crate::expression::Node;
-use crate::json::{Params, Raw, decode_value, write_item};
+use crate::json::{Params, Raw, decode_value, write_stored_item};
 use crate::namespace::Namespace;
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
 use crate::partiql::{self, Columns, Fingerprint, STATEMENT_LENGTH_MAX, Statement, Verb};
@@ -280,12 +280,10 @@ impl Prepared {
         }
         let written = reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, table_arn);
         let (written, units) = written.map_err(|error| self.failure(error))?;
-        let attributes = written.attributes.as_ref().map(|item| native::item(item)).transpose()?;
-        let row = attributes.filter(|attributes| !attributes.is_empty()).map(|attributes| {
-            let mut row = Vec::new();
-            write_item(attributes, &mut row);
-            row
-        });
+        let mut row = None;
+        if let Some(attributes) = native::unless_empty(written.attributes.as_deref())? {
+            write_stored_item(attributes, row.insert(Vec::new()))?;
+        }
         Ok((row, Consumed::new(units, reply.index_units()?)))
     }
 }
@@ -345,7 +343,7 @@ impl ItemRead {
             }
         }
         let mut row = Vec::new();
-        self.columns.write(item, &mut row);
+        self.columns.write(item.bytes(), &mut row)?;
         Ok(Some(row))
     }
 }

@@ -124,9 +124,9 @@ impl GetRecords {
         change.item("Keys", key);
         let mut size_bytes = key.size_bytes();
         for (name, image) in [("NewImage", record.new), ("OldImage", record.old)] {
-            if let Some(image) = image.map(native::item).transpose()? {
-                change.item(name, image);
-                size_bytes += image.size_bytes();
+            if let Some(image) = image {
+                change.stored_item(name, image)?;
+                size_bytes += native::item_size(image)?;
             }
         }
         change.string("SequenceNumber", &sequence_number(record.time_micros));

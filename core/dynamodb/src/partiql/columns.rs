@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use forebay_core::expression::{ExpressionError, Path, Projection, Step};
-use forebay_core::item::{ItemRef, ValueRef};
+use forebay_core::item::ValueRef;
 
 use super::PARAMETER;
 use crate::error::{Error, Result};
 use crate::expression::{attribute_of, compile_error, shown_path};
-use crate::json::{ObjectWriter, write_item, write_value};
+use crate::json::{ObjectWriter, write_stored_item, write_value};
+use crate::native;
 
 /// The default is `*`.
 #[derive(Clone, Debug, Default)]
@@ -44,11 +45,12 @@ impl Columns {
         self.paths.iter().map(|(_, path)| attribute_of(path).to_owned()).collect()
     }
 
-    /// Appends the JSON of the item's columns.
-    pub(crate) fn write(&self, item: ItemRef<'_>, out: &mut Vec<u8>) {
+    /// Appends the JSON of the columns of an item from a shard's reply.
+    pub(crate) fn write(&self, item: &[u8], out: &mut Vec<u8>) -> Result<()> {
         if self.paths.is_empty() {
-            return write_item(item, out);
+            return write_stored_item(item, out);
         }
+        let item = native::item(item)?;
         let mut row = ObjectWriter::new();
         for (name, path) in &self.paths {
             if let Some(value) = path.steps().iter().try_fold(ValueRef::M(item.as_map()), child) {
@@ -56,6 +58,7 @@ impl Columns {
             }
         }
         out.append(&mut row.finish());
+        Ok(())
     }
 }
 

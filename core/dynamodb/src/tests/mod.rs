@@ -12,6 +12,7 @@ mod management;
 mod partiql;
 mod policies;
 mod policy_tags;
+mod read_ahead;
 mod replies;
 mod sessions;
 mod streams;
@@ -164,6 +165,15 @@ impl Script {
 
     fn reply(&mut self, index: usize, reply: NativeReply) -> &mut Script {
         self.complete(index, Completion::Reply(reply))
+    }
+
+    /// The requests of the last step.
+    #[track_caller]
+    fn all_sent(&self) -> Vec<NativeRequest> {
+        let Step::Submit(tasks) = &self.step else { panic!("{:?}", self.step) };
+        let request =
+            |task: &Task| if let Task::Send(it) = task { it.clone() } else { panic!("{task:?}") };
+        tasks.iter().map(request).collect()
     }
 
     /// The only request of the last step.

@@ -26,12 +26,13 @@ fn queries(clauses: &str) -> Vec<(String, Option<SortKeyCondition>)> {
     let mut script = execute(&format!("SELECT * FROM things WHERE {clauses}"), &json!({}));
     let mut found = Vec::new();
     while !matches!(&script.step, Step::Respond(response) if response.status == 200) {
-        assert_eq!(script.sent().kind, Kind::Query, "{clauses}");
-        let archive = &script.sent().payload;
-        let query = access::<ArchivedQueryRequest<'_>>(archive).unwrap();
-        let sort_key = rkyv::deserialize::<_, Failure>(&query.sort_key).unwrap();
-        found.push((String::from_utf8(query.partition_key.to_vec()).unwrap(), sort_key));
-        script.reply(0, totals(0, 0, None, None));
+        for (index, request) in script.all_sent().iter().enumerate() {
+            assert_eq!(request.kind, Kind::Query, "{clauses}");
+            let query = access::<ArchivedQueryRequest<'_>>(&request.payload).unwrap();
+            let sort_key = rkyv::deserialize::<_, Failure>(&query.sort_key).unwrap();
+            found.push((String::from_utf8(query.partition_key.to_vec()).unwrap(), sort_key));
+            script.reply(index, totals(0, 0, None, None));
+        }
     }
     found
 }

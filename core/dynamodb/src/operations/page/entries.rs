@@ -5,12 +5,12 @@
 //! cut down to its entry unless the read fetches, and the router filters, projects and counts.
 
 use forebay_core::expression::{ArchivedCondition, ArchivedProjection, Projection};
-use forebay_core::item::ItemRef;
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 
 use super::{Page, Progress};
 use crate::error::Result;
+use crate::json::ItemList;
 use crate::native::{self, unreadable};
 use crate::operations::index_read::IndexRead;
 
@@ -47,16 +47,18 @@ impl Entries {
     /// Counts the rows of a native page, and appends those that pass the filter to the response.
     pub(super) fn take(
         &self,
-        rows: &[ItemRef<'_>],
+        rows: &[&[u8]],
         page: &Page,
         index: IndexRead<'_>,
         progress: &mut Progress,
+        items: &mut ItemList,
     ) -> Result<()> {
         let filter = self.filter.as_deref().map(native::access::<ArchivedCondition>).transpose()?;
         let projection =
             self.projection.as_deref().map(native::access::<ArchivedProjection>).transpose()?;
         let mut projected = Vec::new();
-        for &row in rows {
+        for row in rows {
+            let row = native::item(row)?;
             let bytes = row.size_bytes();
             progress.item_bytes += bytes;
             if self.entry.is_none() {
@@ -73,7 +75,7 @@ impl Entries {
                 projected.clear();
                 let item =
                     projection.map_or(Ok(row.bytes()), |it| it.apply_into(row, &mut projected));
-                progress.push(&page.columns, ItemRef::trusted(item.map_err(|_| unreadable())?));
+                page.columns.write(item.map_err(|_| unreadable())?, items.element())?;
             }
         }
         Ok(())
