@@ -167,6 +167,12 @@ impl ChangeLog {
         let change = queue.with_stream(Change { archived, ..change });
         let base = self.base();
         let change = base.and_then(|base| to.reduced.of(base, change)).unwrap_or(change);
+        // No consumer of the queue would make anything of this change, so it is neither stored for them nor read.
+        if change.changed_indexes.is_some_and(|it| it.0.is_empty())
+            && base.is_some_and(|it| it.stream.is_none() && it.regions.is_none())
+        {
+            return archived.map(Compound::Feed);
+        }
         Some(Compound::Queue(queue.change(change, held_bytes_max, time_micros, &mut to.change)))
     }
 

@@ -23,8 +23,8 @@
 //!
 //! The log has two sequences of [reserved rows](rows). The *queue* holds the changes with their old images, and the
 //! partition's [`Config`] (**Rule (logged settings)**). The archive reads the same rows: such a *shared* change
-//! contains its [feed] record. What no other consumer reads is in the feed's own rows: bases, ticks, and the changes of
-//! a table without index, stream or region. So a base never counts against an index's budget.
+//! contains its [feed] record. What no other consumer reads is in the feed's own rows: bases, ticks, and the changes that
+//! concern no index, stream or region. So a base never counts against an index's budget.
 //!
 //! A stalled archive must not keep old images without end. When it [holds](Queue::held) a sixteenth of its budget in
 //! shared rows, or a disk is full, new changes get a feed row too. The queue is then trimmed around the held rows.

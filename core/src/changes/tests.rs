@@ -9,7 +9,7 @@ use crate::entry::{Entry, Write};
 use crate::ids::GroupId;
 use crate::item::Item;
 use crate::sweep::{Due, Horizon};
-use crate::table::{KeySchema, KeyType, Stream, StreamView, from_json};
+use crate::table::{Index, KeySchema, KeyType, Projected, Stream, StreamView, from_json};
 
 const SECOND: u64 = 1_000_000;
 const WRITE: Write<'_> = Write { key: b"hashhash\x00\x01k", item: Some(b"new") };
@@ -135,6 +135,32 @@ fn a_lag_slows_writes_and_a_full_backlog_rejects_them() {
     assert!(queue.throttled_by(40 * SECOND).is_some());
     queue.note_delivered(Consumer::All, last, 40 * SECOND);
     assert!(queue.throttled_by(40 * SECOND).is_none() && queue.status(50 * SECOND).lag_micros == 0);
+}
+
+#[test]
+fn a_change_that_alters_no_index_is_queued_only_for_a_stream() {
+    let item = |by: &str, count: i32| {
+        let item = Item::new().with("id", "k").with("by", by).with("count", count);
+        item.to_bytes().unwrap()
+    };
+    let is_queued = |has_stream: bool, new: Option<&[u8]>| {
+        let Config::Base(mut base) = config(5) else { unreachable!() };
+        let (name, schema) = ("by".to_owned(), KeySchema::partition_only("by", KeyType::S).into());
+        let projected = Projected::KeysOnly;
+        let index = Index { name, schema, projected, is_local: false, declared_capacity: None };
+        base.indexes.push(IndexTarget { index, table: 2, backfill: 0 });
+        base.stream = base.stream.filter(|_| has_stream);
+        let queue = Queue::new(7, Place::default(), State::default(), Config::Base(base));
+        let log = ChangeLog { phase: QueuePhase::Running(Box::new(queue)), ..ChangeLog::default() };
+        let (write, stored) = (Write { item: new, ..WRITE }, Some(&item("a", 1)[..]));
+        let cause = Cause::Client;
+        let input =
+            LeaderWrite { write, stored, cause, now_micros: 1, stamp: None, may_share: false };
+        log.record_of(input, &mut RecordBuffers::default()).is_some()
+    };
+    assert!(!is_queued(false, Some(&item("a", 2))));
+    assert!(is_queued(true, Some(&item("a", 2))));
+    assert!(is_queued(false, Some(&item("b", 1))) && is_queued(false, None));
 }
 
 #[test]
