@@ -246,6 +246,12 @@ bugs! {
         MoveOlderItem,
         /// Rule (dead entries): a merge passes an unchanged leaf on without its marks.
         ForgetDeadEntries,
+        /// Rule (plain totals): a leaf's totals count the bytes of packed items.
+        CountPackedBytes,
+        /// Rule (dictionary lifetime): a split's child does not list its parent's dictionaries.
+        SplitWithoutDictionaries,
+        /// Rule (packed corruption): a rebuild keeps the items whose dictionary is lost.
+        KeepUndecodableItems,
         /// The page mover never begins a pass.
         MoveNoPages,
         /// A rebuild goes on after a gap in its log, as if it had seen every entry.

@@ -49,7 +49,7 @@ const RANKS: [(&str, u8); 20] = [
 ];
 
 /// The only files with unsafe code, and what for.
-const UNSAFE: [(&str, &str); 19] = [
+const UNSAFE: [(&str, &str); 20] = [
     ("bench/src/allocations.rs", "counting allocator"),
     ("bench/peers/src/lmdb.rs", "a memory map"),
     ("bench/src/figures/librocksdb.rs", "RocksDB's C API"),
@@ -68,6 +68,7 @@ const UNSAFE: [(&str, &str); 19] = [
     ("storage/src/directory/sys.rs", "fallocate, FIEMAP, statfs"),
     ("storage/src/maintenance/priority.rs", "scheduling policy"),
     ("storage/src/prefetch.rs", "prefetch"),
+    ("storage/src/tree/pack/sample.rs", "a function of zstd's C API"),
     ("tools/src/cli/probe_disk/ring.rs", "disk operations in flight"),
 ];
 

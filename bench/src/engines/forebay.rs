@@ -250,6 +250,7 @@ fn store_config(
         merge_slice_micros: pacing.slice_microseconds,
         checkpoint_rest_nanos: u64::from(pacing.rest_microseconds) * Nanos::PER_MICRO,
         marker_nanos: MARKER_NANOS,
+        pack_from_bytes: None,
     })
 }
 
@@ -338,7 +339,7 @@ impl Reader for View<'_> {
         let engine = &mut *self.engine;
         engine.key.set(&HASH_SEED, key, b"")?;
         loop {
-            match engine.host.store.get(engine.group, engine.key.as_bytes()) {
+            match engine.host.store.get(engine.group, engine.key.as_bytes(), &mut Vec::new()) {
                 Read::Item(item) => {
                     see(value_of(item));
                     return Ok(true);

@@ -26,7 +26,8 @@ const INDEX_PREFIX: &str = "forebay.index.";
 const STREAM_PREFIX: &str = "forebay.stream.";
 /// Of a name that is part of a derived table's.
 const NAME_BYTES_MAX: usize = 100;
-const VERSION_BYTES: usize = 8;
+/// The bytes of a [`Row`] after its payload.
+pub const VERSION_BYTES: usize = 8;
 
 /// What a derived table holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

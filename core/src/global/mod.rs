@@ -34,7 +34,7 @@ pub use replicas::{
     check_region_name,
 };
 pub use safeguards::{Counters, Missing, Resync, Safeguards};
-pub use value::{Content, Version, Versioned, item_of};
+pub use value::{Content, Version, Versioned, item_of, stated_size};
 
 /// In the refusal of a greeting by a region that has no table of the name. All releases use these words.
 pub const LOST_TABLE: &str = "has lost the table";

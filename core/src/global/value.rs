@@ -56,6 +56,13 @@ pub fn item_of(value: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// The size by DynamoDB's rule that the header of a stored value's item states. The value may be any bytes.
+#[must_use]
+pub fn stated_size(value: &[u8]) -> Option<usize> {
+    let item = if value.first() == Some(&ITEM) { value.get(HEADER_BYTES..)? } else { value };
+    (item.len() >= crate::item::format::HEADER_BYTES).then(|| ItemRef::trusted(item).size_bytes())
+}
+
 impl<'a> Versioned<'a> {
     /// Reads a stored value.
     #[must_use]

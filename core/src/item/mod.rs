@@ -66,7 +66,7 @@ pub mod size;
 mod access;
 mod container;
 mod error;
-mod format;
+pub(crate) mod format;
 mod span;
 mod validate;
 mod value;

@@ -23,13 +23,14 @@
 
 use std::collections::BTreeMap;
 
+use forebay_core::changes::rows::is_reserved;
 use forebay_core::space::Claim;
 
 use super::SpaceMap;
 use crate::block::BLOCK_BYTES;
+use crate::tree::pack;
 use crate::tree::page::{
-    CHILD_BYTES, ENTRY_BYTES_MAX, PAGE_BLOCKS_MAX, SLOT_BYTES, goes_to_overflow, is_large_entry,
-    overflow_blocks,
+    CHILD_BYTES, ENTRY_BYTES_MAX, PAGE_BLOCKS_MAX, SLOT_BYTES, goes_to_overflow, overflow_blocks,
 };
 
 /// Length of the runs kept for tree pages.
@@ -52,7 +53,7 @@ pub struct Runs {
     pages: u8,
     /// What an item that may take a block by itself must count beyond its own bytes.
     padding_bytes: u16,
-    /// The item may make a leaf wide.
+    /// The item may make a leaf wide, as it is or packed (**Rule (packed space)**).
     is_large: bool,
 }
 
@@ -67,7 +68,7 @@ impl Runs {
             extent: if extent > 1 { extent as u16 } else { 0 },
             pages: if long { PAGE_RUNS_OF_LONG_KEY } else { 0 },
             padding_bytes: bytes.map_or(0, |it| COUNTED_BLOCK_BYTES.saturating_sub(it) as u16),
-            is_large: bytes.is_some_and(|bytes| is_large_entry(key, bytes)),
+            is_large: bytes.is_some_and(|bytes| bytes <= pack::ITEM_BYTES_MAX) && !is_reserved(key),
         }
     }
 
@@ -316,6 +317,14 @@ impl SpaceMap {
             }
             None => self.allocate(blocks),
         }
+    }
+
+    /// Like [`SpaceMap::allocate_extent`], for a packed item whose plain form has an extent of `reserved` blocks.
+    pub fn allocate_within_extent(&mut self, blocks: u16, reserved: u16) -> Option<u64> {
+        let Some(id) = self.aside.frozen.pop_extent(reserved) else { return self.allocate(blocks) };
+        self.clear_busy(id + u64::from(blocks), reserved - blocks);
+        self.make_live(id, blocks);
+        Some(id)
     }
 
     /// Room for a tree page where there is no other.

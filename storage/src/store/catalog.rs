@@ -39,13 +39,23 @@
 //! From format 15 on, the groups are followed by the subtrees of dropped trees that are still allocated. The key is
 //! eight bytes 0xff and the root's block number, big-endian. The value is the 48 bytes of a `tree`, and then
 //! the root's patch.
+//!
+//! From format 18 on, it has rows for the dictionaries of [packed items](crate::tree::pack):
+//!
+//! | key | value |
+//! |---|---|
+//! | a group's key, and a zero byte | the numbers of the group's dictionaries, oldest first, each a little-endian u16 |
+//! | eight bytes 0xff, a dictionary's number as a big-endian u16, and the copy: 0 or 1 | its length as a little-endian u16, the dictionary in zstd's format, and zeros to the end of its extent |
 
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::paxos::{ConfigurationAt, MemberId, MemberRole};
 use forebay_core::split::Lineage;
 
+use crate::block::BLOCK_BYTES;
 use crate::log::member::{role_code, role_of};
-use crate::tree::page::{CHILD_BYTES, PageVersion, decode_child, encode_child, patch};
+use crate::tree::page::{
+    CHILD_BYTES, HEADER_BYTES, PageVersion, decode_child, encode_child, overflow_blocks, patch,
+};
 use crate::tree::{Subtree, TreeRef};
 
 /// Version of a group of one.
@@ -140,6 +150,47 @@ pub fn dropped_subtree(key: &[u8], value: &[u8]) -> Option<Subtree> {
     let root = decode_child(root).filter(|root| key == dropped_key(root.page.id))?;
     patch::is_valid(patch, root.page.level, PageVersion::V4)
         .then(|| Subtree { root, patch: patch.to_vec() })
+}
+
+/// How often the catalog has each dictionary.
+pub(super) const DICTIONARY_COPIES: u8 = 2;
+
+/// A row about dictionaries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DictionaryRow {
+    List(GroupId),
+    Copy(u16),
+}
+
+pub(super) fn dictionary_list_key(group: GroupId) -> Vec<u8> {
+    [&catalog_key(group)[..], &[0]].concat()
+}
+
+pub(super) fn dictionary_key(number: u16, copy: u8) -> Vec<u8> {
+    [&[0xff; 8][..], &number.to_be_bytes(), &[copy]].concat()
+}
+
+/// The padding gives each copy an extent, so that one corrupt block costs neither both copies nor a page of the catalog.
+pub(super) fn dictionary_value(dictionary: &[u8]) -> Vec<u8> {
+    let mut value = [&(dictionary.len() as u16).to_le_bytes(), dictionary].concat();
+    value.resize(overflow_blocks(value.len()) * BLOCK_BYTES - HEADER_BYTES, 0);
+    value
+}
+
+/// The inverse of [`dictionary_value`].
+pub(super) fn dictionary_of(value: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = value.split_first_chunk()?;
+    rest.get(..u16::from_le_bytes(*length).into())
+}
+
+pub(super) fn dictionary_row(key: &[u8]) -> Option<DictionaryRow> {
+    match key.split_first_chunk()? {
+        (group, [0]) => catalog_group(group).map(DictionaryRow::List),
+        (&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], &[high, low, 0..DICTIONARY_COPIES]) => {
+            Some(DictionaryRow::Copy(u16::from_be_bytes([high, low])))
+        }
+        _ => None,
+    }
 }
 
 impl CatalogEntry {
@@ -348,6 +399,19 @@ mod tests {
     fn golden_bytes_of_a_dropped_subtrees_key() {
         assert_eq!(dropped_key(0x0102), [[0xff; 8], [0, 0, 0, 0, 0, 0, 1, 2]].concat());
         assert_eq!(catalog_group(&dropped_key(0x0102)), None);
+    }
+
+    #[test]
+    fn golden_bytes_of_the_rows_for_dictionaries() {
+        let (list, copy) = (dictionary_list_key(GroupId(7)), dictionary_key(0x0102, 1));
+        assert_eq!(list, [0, 0, 0, 0, 0, 0, 0, 7, 0]);
+        assert_eq!(copy, [&[0xff; 8][..], &[1, 2, 1]].concat());
+        assert_eq!(dictionary_row(&list), Some(DictionaryRow::List(GroupId(7))));
+        assert_eq!(dictionary_row(&copy), Some(DictionaryRow::Copy(0x0102)));
+        assert_eq!(dictionary_row(&dropped_key(0x0102)), None);
+        let value = dictionary_value(b"abc");
+        assert_eq!(value, [&b"\x03\0abc"[..], &[0; 4_051]].concat());
+        assert_eq!(dictionary_of(&value), Some(&b"abc"[..]));
     }
 
     #[test]

@@ -66,6 +66,10 @@ impl<'a> GroupItems<'a> {
         self.pages.cache()
     }
 
+    pub(super) fn pages(&self) -> &PageStore {
+        self.pages
+    }
+
     pub(super) fn key_hash(&self, key: &[u8]) -> KeyHash {
         KeyHash::of(self.groups.in_overlay(self.group), key)
     }

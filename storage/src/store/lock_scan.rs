@@ -13,8 +13,8 @@ use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
 use super::{GroupOrdinal, Groups, Memtable, PageStore, SnapshotReceiver, Visit, Work};
+use crate::tree::PageRef;
 use crate::tree::walk::{Cursor, Direction};
-use crate::tree::{PageRef, Value};
 
 /// Between two rounds.
 const PAUSE_NANOS: u64 = 2 * Nanos::PER_SECOND;
@@ -95,10 +95,7 @@ fn lock_sizes(
         false,
         &mut Cursor::new(&first, Some(&end[..]), Direction::Forward),
         |key, value, _| {
-            let bytes = match value {
-                Value::Inline(row) => row.len(),
-                Value::Overflow(extent) => extent.item_bytes as usize,
-            };
+            let bytes = value.item_bytes() as usize;
             sizes.extend(lock_key(key).map(|key| (key, bytes)));
             Ok(Visit::Continue)
         },

@@ -1,7 +1,7 @@
 //! Reads that pass many rows: skipping runs of dead ones, reading far ahead, and fetching pages in bulk.
 
 use super::read::just_after;
-use super::{GroupOrdinal, PageId, RangeEnd, Store, Visit};
+use super::{Found, GroupOrdinal, PageId, RangeEnd, Store, Visit};
 use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::tree::page::PageView;
@@ -49,14 +49,15 @@ pub struct LongReads<'a>(pub &'a mut Store);
 
 impl LongReads<'_> {
     /// Like [`Store::range`] from `first` on and before `end`, but skips the long runs of tombstones and deletes that
-    /// earlier calls have passed. All calls for a group must agree on `is_tombstone`.
+    /// earlier calls have passed. All calls for a group must agree on `is_tombstone`. The visitor decodes the
+    /// packed items that it needs, and returns None if that fails.
     pub fn live_range(
         &mut self,
         group: GroupOrdinal,
         (first, end): (&[u8], Option<&[u8]>),
         descending: bool,
         is_tombstone: impl Fn(&[u8]) -> bool,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Visit,
+        mut visit: impl FnMut(&[u8], Found<'_>) -> Option<Visit>,
     ) -> RangeEnd {
         let (mut lower, mut upper) =
             self.0.groups.within_borders(group, first.to_vec(), end.map(<[u8]>::to_vec));
@@ -69,19 +70,22 @@ impl LongReads<'_> {
                 &lower,
                 upper.as_deref(),
                 descending,
-                &mut |key, value| {
-                    if !value.is_empty() && !is_tombstone(value) {
-                        streak.close();
-                        return visit(key, value);
-                    }
+                &mut |key, found| {
+                    let value = match found {
+                        Found::Plain(value) if value.is_empty() || is_tombstone(value) => value,
+                        _ => {
+                            streak.close();
+                            return visit(key, found);
+                        }
+                    };
                     streak.extend(key, descending);
                     if streak.rows % RUN_ROWS_MIN == 1 {
                         skipped = known.around(number, key);
                     }
                     match skipped {
-                        Some(_) => Visit::Stop,
-                        None if value.is_empty() => Visit::Continue,
-                        None => visit(key, value),
+                        Some(_) => Some(Visit::Stop),
+                        None if value.is_empty() => Some(Visit::Continue),
+                        None => visit(key, found),
                     }
                 },
             );

@@ -52,6 +52,7 @@ mod lock_scan;
 mod long_reads;
 mod mark_writer;
 mod memtable;
+mod packing;
 mod page_mover;
 mod page_store;
 mod read;
@@ -95,8 +96,9 @@ pub use hole_puncher::{HolePuncher, UNUSED_NANOS};
 pub use long_reads::LongReads;
 pub use mark_writer::MarkWriter;
 pub use memtable::Memtable;
+pub use packing::{PACK_FROM_BYTES, ReplicaDictionaries, StoredDictionaries};
 pub use page_store::PageStore;
-pub use read::{Current, PageId, RangeEnd, Read, TOGETHER_MAX, Visit};
+pub use read::{Current, Found, PackedItem, PageId, RangeEnd, Read, TOGETHER_MAX, Visit};
 pub use recovery::{
     BlockingDisk, INCARNATION_STEP_MAX, NewIdentity, OpenError, Opened, PagesProgress, Past,
     RecoveryProgress, Salvage, SalvagedGroup, open, open_after,
@@ -153,6 +155,9 @@ pub struct StoreConfig {
     /// batches are durable. Recovery then cannot mistake corruption of the last records for a write that a crash has
     /// torn.
     pub marker_nanos: u64,
+    /// The size from which a replica gets a dictionary, and packs its new items. None turns packing off. Packing also
+    /// needs [`PageStore::allow_version_5`].
+    pub pack_from_bytes: Option<u64>,
 }
 
 impl StoreConfig {
@@ -171,6 +176,7 @@ impl StoreConfig {
             merge_slice_micros: 200,
             checkpoint_rest_nanos: 0,
             marker_nanos: 5 * Nanos::PER_MILLI,
+            pack_from_bytes: Some(PACK_FROM_BYTES),
         }
     }
 }

@@ -333,7 +333,8 @@ impl MoverTurn<'_> {
         if !is_own || is_newer && !planted::has(Bug::MoveOlderItem) {
             return Ok(None);
         }
-        match self.pages.resolve(group, walk::lookup(self.pages.cache(), tree, key), self.groups) {
+        let lookup = walk::lookup(self.pages.cache(), tree, key);
+        match self.pages.resolve((group, key), lookup, &mut Vec::new(), self.groups) {
             Read::Item(item) => Ok(Some(item.to_vec())),
             Read::Wait(page) => Err(Pause::Missing(page)),
             Read::Absent | Read::Damaged => Ok(None),

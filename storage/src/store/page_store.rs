@@ -19,14 +19,16 @@ use forebay_core::time::Nanos;
 use super::bulk_reads::BulkReads;
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
-use super::{GroupOrdinal, Groups, PageId, Read, Refused, StoreStats, Work};
+use super::packing::{Packing, UNDECODABLE};
+use super::{GroupOrdinal, Groups, PageId, Read, Refused, ReplicaDictionaries, StoreStats, Work};
 use crate::block::{BLOCK_BYTES, DiskDone, DiskError, DiskOp, OpId, ShardFile};
 use crate::cache::{PageCache, ReadError, ReadStart};
 use crate::space::{Runs, SpaceMap};
-use crate::tree::PageRef;
 use crate::tree::merge::{Merge, MergeInput, MergeStep};
+use crate::tree::pack::Dictionaries;
 use crate::tree::page::PageVersion;
 use crate::tree::walk::{self, Lookup};
+use crate::tree::{PageRef, Value};
 
 /// See [`PageStore::count_wide_leaves`].
 const RECOUNT_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -80,6 +82,7 @@ pub struct PageStore {
     /// The checkpoint whose wide leaves were counted, and when.
     wide_leaves_counted: Option<(u64, Nanos)>,
     pub(super) lock_scan: super::lock_scan::LockScan,
+    pub(super) packing: Packing,
 }
 
 impl PageStore {
@@ -104,6 +107,7 @@ impl PageStore {
             scarce_blocks: Some(0),
             wide_leaves_counted: None,
             lock_scan: Default::default(),
+            packing: Packing::default(),
         }
     }
 
@@ -120,6 +124,41 @@ impl PageStore {
     /// The same for version 4.
     pub fn allow_version_4(&mut self) {
         self.cache.raise_page_version(PageVersion::V4);
+    }
+
+    /// The same for version 5, which has packed items.
+    pub fn allow_version_5(&mut self) {
+        self.cache.raise_page_version(PageVersion::V5);
+    }
+
+    /// Lets a new merge pack the items of a replica of `replica_bytes`, if that is allowed.
+    pub(super) fn begin_packing(
+        &self,
+        merge: &mut Merge,
+        replica: &ReplicaDictionaries,
+        replica_bytes: u64,
+    ) {
+        if self.cache.page_version() >= PageVersion::V5 {
+            self.packing.begin(&mut merge.packer, replica, replica_bytes, self.is_disk_full());
+        }
+    }
+
+    /// The dictionaries of all the shard's replicas.
+    #[must_use]
+    pub fn dictionaries(&self) -> &Dictionaries {
+        &self.packing.dictionaries
+    }
+
+    /// An entry's plain item: in its page, or decoded into `buffer`. The error is an absent extent, or [`UNDECODABLE`].
+    #[inline]
+    pub(super) fn item<'a>(
+        &'a self,
+        key: &[u8],
+        value: Value<'a>,
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<&'a [u8], PageRef> {
+        let stored = value.stored(|extent| self.cache.get(extent))?;
+        self.dictionaries().plain(key, stored, buffer).map_err(|_| UNDECODABLE)
     }
 
     /// Updates the space map's count of wide leaves after each checkpoint, and during writes for installed snapshots.
@@ -264,21 +303,32 @@ impl PageStore {
         super::move_all(&mut self.loaded, pages);
     }
 
+    /// The item that a lookup of `key` has found. A packed one is decoded into `buffer`.
+    #[inline]
     pub(super) fn resolve<'s>(
         &'s self,
-        group: GroupOrdinal,
+        (group, key): (GroupOrdinal, &[u8]),
         lookup: Lookup<'s>,
+        buffer: &'s mut Vec<u8>,
         groups: &Groups,
     ) -> Read<'s> {
-        let missing = match lookup {
+        let item = match lookup {
             Lookup::Found(item) => return Read::Item(item),
             Lookup::Absent => return Read::Absent,
-            Lookup::FoundOverflow(extent) => match walk::overflow(&self.cache, &extent) {
-                Some(item) => return Read::Item(item),
-                None => extent.page,
-            },
-            Lookup::Missing(page) => page,
+            Lookup::FoundPacked(packed) => self.item(key, Value::Packed(packed), buffer),
+            Lookup::FoundOverflow(extent) => self.item(key, Value::Overflow(extent), buffer),
+            Lookup::Missing(page) => Err(page),
         };
+        item.map_or_else(|page| self.without_page(group, page, groups), Read::Item)
+    }
+
+    /// The result of a read that lacks a page.
+    pub(super) fn without_page(
+        &self,
+        group: GroupOrdinal,
+        missing: PageRef,
+        groups: &Groups,
+    ) -> Read<'static> {
         if self.is_unreadable(missing) {
             self.suspect(group, missing, groups);
             return Read::Damaged;
@@ -288,17 +338,18 @@ impl PageStore {
 
     /// The extent in which the group's tree stores the key's value, and that value, if it is cached.
     #[must_use]
-    pub fn cached_extent(
-        &self,
+    pub fn cached_extent<'a>(
+        &'a self,
         group: GroupOrdinal,
         key: &[u8],
+        buffer: &'a mut Vec<u8>,
         groups: &Groups,
-    ) -> Option<(PageRef, &[u8])> {
-        let cache = &self.cache;
-        match walk::lookup(cache, &groups.get(group).tree, key) {
-            Lookup::FoundOverflow(extent) => Some((extent.page, walk::overflow(cache, &extent)?)),
-            _ => None,
-        }
+    ) -> Option<(PageRef, &'a [u8])> {
+        let Lookup::FoundOverflow(extent) = walk::lookup(&self.cache, &groups.get(group).tree, key)
+        else {
+            return None;
+        };
+        Some((extent.page, self.item(key, Value::Overflow(extent), buffer).ok()?))
     }
 
     /// The keys that a write of `key` probably rewrites anyway, and whose values in the group's tree are `wanted`. The
@@ -325,7 +376,7 @@ impl PageStore {
 
     /// Whether the page's last read failed, and its retry is not due yet.
     pub(super) fn is_unreadable(&self, page: PageRef) -> bool {
-        self.retry_at(page).is_some()
+        page == UNDECODABLE || self.retry_at(page).is_some()
     }
 
     /// When an unreadable page may be read again.
@@ -352,7 +403,8 @@ impl PageStore {
         let mut suspects = self.suspects.borrow_mut();
         let known = suspects.iter().any(|known| (known.group, known.page) == (group, page));
         if !known && suspects.len() < SUSPECTS_MAX {
-            suspects.push(Suspect { group, page, confirmed: false });
+            // A second read would give the same bytes.
+            suspects.push(Suspect { group, page, confirmed: page == UNDECODABLE });
         }
     }
 

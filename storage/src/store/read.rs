@@ -2,20 +2,24 @@
 //!
 //! A read never blocks. If it needs a page that is not cached, it returns that page. The caller passes the page
 //! to [`Store::fetch`], and repeats the read when [`PageStore::take_loaded`](crate::store::PageStore::take_loaded) names it.
+//!
+//! A plain item is read in place. A packed one is decoded into a buffer of the caller's.
 
 use std::ops::Bound;
 
-use forebay_core::changes::rows::is_reserved;
+use forebay_core::changes::rows::{RowKey, is_reserved};
 use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Bug};
 
 use super::long_reads::absent_ahead;
-use super::{GroupOrdinal, Store};
+use super::packing::UNDECODABLE;
+use super::{GroupOrdinal, Groups, PageStore, Store};
 use crate::overlay::KeyHash;
+use crate::tree::PageRef;
 use crate::tree::halve::{self, Middle};
+use crate::tree::pack::{Packed, Stored};
 use crate::tree::walk::{self, Cursor, Direction, Lookup};
-use crate::tree::{PageRef, Value};
 
 pub use crate::tree::walk::TOGETHER_MAX;
 
@@ -26,7 +30,7 @@ pub struct PageId(pub u64);
 /// The result of a point read.
 #[derive(Clone, Copy, Debug)]
 pub enum Read<'a> {
-    /// The item, where it lies.
+    /// The item, in its page or in the caller's buffer.
     Item(&'a [u8]),
     /// There is none.
     Absent,
@@ -44,6 +48,58 @@ impl<'a> Read<'a> {
         match self {
             Read::Item(value) => item_of(value).map_or(Read::Absent, Read::Item),
             other => other,
+        }
+    }
+}
+
+/// An item that a range read has found.
+#[derive(Clone, Copy)]
+pub enum Found<'a> {
+    /// It can be read in place.
+    Plain(&'a [u8]),
+    /// It is decoded only on request. It is no tombstone.
+    Packed(PackedItem<'a>),
+}
+
+/// A packed item, with all that its decoding needs.
+#[derive(Clone, Copy)]
+pub struct PackedItem<'a> {
+    /// Has the plain item's sizes.
+    pub entry: Packed<'a>,
+    key: &'a [u8],
+    source: &'a (GroupOrdinal, &'a PageStore, &'a Groups),
+}
+
+impl PackedItem<'_> {
+    /// Appends the plain item to `out`, and returns it. None if it is corrupt, which is reported for repair.
+    pub fn append_to<'o>(&self, out: &'o mut Vec<u8>) -> Option<&'o [u8]> {
+        let (&(group, pages, groups), start) = (self.source, out.len());
+        let unpacked = pages.dictionaries().unpack(self.key, self.entry, out);
+        unpacked.inspect_err(|_| pages.suspect(group, UNDECODABLE, groups)).ok()?;
+        Some(&out[start..])
+    }
+}
+
+impl<'a> Found<'a> {
+    /// The plain item's length.
+    #[inline]
+    #[must_use]
+    pub fn item_bytes(&self) -> usize {
+        match self {
+            Found::Plain(item) => item.len(),
+            Found::Packed(packed) => packed.entry.item_bytes(),
+        }
+    }
+
+    /// The plain item: in place, or decoded into `buffer`. See [`PackedItem::append_to`].
+    #[inline]
+    pub fn read(self, buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+        match self {
+            Found::Plain(item) => Some(item),
+            Found::Packed(packed) => {
+                buffer.clear();
+                packed.append_to(buffer)
+            }
         }
     }
 }
@@ -93,10 +149,40 @@ pub enum RangeEnd {
 const READ_AHEAD_PAGES: usize = 8;
 
 impl Store {
-    /// Reads the chosen item under the encoded `key`.
+    /// Reads the chosen item under the encoded `key`. A packed item is decoded into `buffer`.
     #[must_use]
-    pub fn get(&self, group: GroupOrdinal, key: &[u8]) -> Read<'_> {
-        self.get_hashed(group, key, KeyHash::of(self.groups.in_overlay(group), key))
+    pub fn get<'a>(&'a self, group: GroupOrdinal, key: &[u8], buffer: &'a mut Vec<u8>) -> Read<'a> {
+        let lookup = self.look_up(group, key, KeyHash::of(self.groups.in_overlay(group), key));
+        self.pages.resolve((group, key), lookup, buffer, &self.groups)
+    }
+
+    /// Like [`Store::get`], for a reserved row. Those are never packed.
+    #[must_use]
+    pub fn get_reserved(&self, group: GroupOrdinal, key: &RowKey) -> Read<'_> {
+        let value = match self.look_up(group, key, KeyHash::of(self.groups.in_overlay(group), key))
+        {
+            Lookup::Found(row) => return Read::Item(row),
+            Lookup::Absent => return Read::Absent,
+            Lookup::Missing(page) => Err(page),
+            Lookup::FoundOverflow(at) => walk::overflow(self.pages.cache(), &at).ok_or(at.page),
+            Lookup::FoundPacked(packed) => Ok(Stored::Packed(packed)),
+        };
+        match value {
+            Ok(Stored::Plain(row)) => Read::Item(row),
+            Ok(Stored::Packed(_)) => Read::Damaged,
+            Err(page) => self.pages.without_page(group, page, &self.groups),
+        }
+    }
+
+    /// The page that [`Store::get`] would wait for. Decodes nothing.
+    #[must_use]
+    pub fn page_to_fetch(&self, group: GroupOrdinal, key: &[u8]) -> Option<PageRef> {
+        let page = match self.look_up(group, key, KeyHash::of(self.groups.in_overlay(group), key)) {
+            Lookup::Missing(page) => page,
+            Lookup::FoundOverflow(at) if self.pages.cache().get(&at.page).is_none() => at.page,
+            _ => return None,
+        };
+        (!self.pages.is_unreadable(page)).then_some(page)
     }
 
     /// The chosen item under `key`, if it has not been merged into the tree yet. Touches no page.
@@ -108,7 +194,12 @@ impl Store {
 
     /// Reads up to [`TOGETHER_MAX`] chosen items with overlapping cache misses. `reads[i]` is the result of
     /// [`Store::get`] for `wanted[i]`.
-    pub fn get_together<'s>(&'s self, wanted: &[(GroupOrdinal, &[u8])], reads: &mut [Read<'s>]) {
+    pub fn get_together<'s>(
+        &'s self,
+        wanted: &[(GroupOrdinal, &[u8])],
+        buffers: &'s mut [Vec<u8>; TOGETHER_MAX],
+        reads: &mut [Read<'s>],
+    ) {
         assert!(wanted.len() <= TOGETHER_MAX && wanted.len() == reads.len());
         let mut hashes = [KeyHash::default(); TOGETHER_MAX];
         for (hash, (group, key)) in hashes.iter_mut().zip(wanted) {
@@ -136,20 +227,17 @@ impl Store {
             *tree = (&self.groups.get(group).tree, key);
         }
         walk::lookup_together(self.pages.cache(), &trees[..len], &mut lookups[..len]);
-        for (lookup, &i) in lookups.into_iter().zip(&in_tree[..len]) {
-            reads[i] = self.pages.resolve(wanted[i].0, lookup, &self.groups);
+        for ((lookup, buffer), &i) in lookups.into_iter().zip(buffers).zip(&in_tree[..len]) {
+            reads[i] = self.pages.resolve(wanted[i], lookup, buffer, &self.groups);
         }
     }
 
-    fn get_hashed(&self, group: GroupOrdinal, key: &[u8], hash: KeyHash) -> Read<'_> {
+    #[inline]
+    fn look_up(&self, group: GroupOrdinal, key: &[u8], hash: KeyHash) -> Lookup<'_> {
         if let Some(entry) = self.memtable.overlay().get(self.groups.in_overlay(group), key, hash) {
-            return entry.item.map_or(Read::Absent, Read::Item);
+            return entry.item.map_or(Lookup::Absent, Lookup::Found);
         }
-        self.pages.resolve(
-            group,
-            walk::lookup(self.pages.cache(), &self.groups.get(group).tree, key),
-            &self.groups,
-        )
+        walk::lookup(self.pages.cache(), &self.groups.get(group).tree, key)
     }
 
     /// Copies the newest item under `key`, chosen or in flight, to the end of `item`.
@@ -166,7 +254,16 @@ impl Store {
                 None => Current::Absent { in_flight: true },
             };
         }
-        match self.pages.cache().before_write(|| self.get_hashed(group, key, hash)) {
+        let (cache, mut buffer) = (self.pages.cache(), Vec::new());
+        let lookup = cache.before_write(|| self.look_up(group, key, hash));
+        if let Lookup::FoundPacked(entry) = lookup {
+            let packed = PackedItem { entry, key, source: &(group, &self.pages, &self.groups) };
+            let unpacked = packed.append_to(item);
+            return unpacked.map_or(Current::Damaged, |_| Current::Item { in_flight: false });
+        }
+        match cache
+            .before_write(|| self.pages.resolve((group, key), lookup, &mut buffer, &self.groups))
+        {
             Read::Item(bytes) => {
                 item.extend_from_slice(bytes);
                 Current::Item { in_flight: false }
@@ -224,6 +321,8 @@ impl Store {
         descending: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
     ) -> RangeEnd {
+        let mut buffer = Vec::new();
+        let visit = &mut |key: &[u8], found: Found<'_>| Some(visit(key, found.read(&mut buffer)?));
         let end = self.walk_rows::<false>(group, &lower, upper.as_deref(), descending, visit);
         // A consumer whose backlog has left the cache must not get slower, or it would never catch up.
         if matches!(end, RangeEnd::Wait(_)) && !descending && is_reserved(&lower) {
@@ -234,14 +333,15 @@ impl Store {
         end
     }
 
-    /// Like [`Store::walk`]. With `DELETES`, the overlay's deletes are empty items.
+    /// Like [`Store::walk`]. With `DELETES`, the overlay's deletes are empty items. The visitor returns None if it
+    /// could not decode the item.
     pub(super) fn walk_rows<const DELETES: bool>(
         &mut self,
         group: GroupOrdinal,
         lower: &[u8],
         upper: Option<&[u8]>,
         descending: bool,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+        visit: &mut dyn FnMut(&[u8], Found<'_>) -> Option<Visit>,
     ) -> RangeEnd {
         if upper.is_some_and(|upper| upper <= lower) {
             return RangeEnd::Exhausted;
@@ -249,6 +349,7 @@ impl Store {
         let direction = if descending { Direction::Backward } else { Direction::Forward };
         let mut cursor = Cursor::new(lower, upper, direction);
         let bounds = (Bound::Included(lower), upper.map_or(Bound::Unbounded, Bound::Excluded));
+        let source = &(group, &self.pages, &self.groups);
         let walked = self.memtable.walk_range::<DELETES>(
             self.groups.tree(group),
             self.pages.cache(),
@@ -256,13 +357,11 @@ impl Store {
             descending,
             &mut cursor,
             |key, value, _| {
-                let item = match value {
-                    Value::Inline(item) => item,
-                    Value::Overflow(extent) => {
-                        walk::overflow(self.pages.cache(), &extent).ok_or(extent.page)?
-                    }
+                let found = match value.stored(|extent| self.pages.cache().get(extent))? {
+                    Stored::Plain(item) => Found::Plain(item),
+                    Stored::Packed(entry) => Found::Packed(PackedItem { entry, key, source }),
                 };
-                Ok(visit(key, item))
+                visit(key, found).ok_or(UNDECODABLE)
             },
         );
         match walked {

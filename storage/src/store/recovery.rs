@@ -31,15 +31,17 @@ use forebay_core::plural::counted;
 use forebay_core::retry::RecentWrites;
 use forebay_core::time::Nanos;
 
-use super::catalog::{CatalogEntry, catalog_group, dropped_subtree};
+use super::catalog::{CatalogEntry, catalog_group, dictionary_row, dropped_subtree};
 use super::checkpoint::{RESERVE_BLOCKS, compound_blocks};
 use super::disk_queue::{DiskQueue, ops};
 use super::groups::GroupState;
 use super::mark_writer::forgotten;
 use super::memtable::StagedEntries;
+use super::packing::{Packing, UNDECODABLE};
 use super::{
     CatchUp, Checkpointer, Compactor, Groups, HolePuncher, MarkWriter, Memtable, PageStore, Repair,
-    Reports, Scrubber, SnapshotReceiver, SnapshotSender, Store, StoreConfig, Wal, WalReader,
+    Reports, Scrubber, SnapshotReceiver, SnapshotSender, Store, StoreConfig, StoredDictionaries,
+    Wal, WalReader,
 };
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskError, DiskOp, OpId, ShardFile};
 use crate::cache::{PageCache, ReadStart};
@@ -51,7 +53,8 @@ use crate::marks::{FileIds, Marks, Seen};
 use crate::overlay::{Overlay, OverlayConfig};
 use crate::space::{Runs, SpaceMap, SpaceRoot};
 use crate::superblock::{self, Chosen, LogGeometry, Superblock, SuperblockError};
-use crate::tree::walk::{self, Cursor, Direction, Step};
+use crate::tree::pack::Stored;
+use crate::tree::walk::{Cursor, Direction, Step};
 use crate::tree::{Subtree, TreeRef};
 
 pub use error::OpenError;
@@ -270,6 +273,7 @@ struct Opening {
     has_heard_others: bool,
     cache: PageCache,
     space: SpaceMap,
+    packing: Packing,
     overlay: Overlay,
     /// The contiguous blocks that the replayed entries need for their merge.
     runs: Vec<Runs>,
@@ -301,6 +305,7 @@ impl Opening {
             has_heard_others: false,
             cache,
             space: SpaceMap::new(shard),
+            packing: Packing::default(),
             overlay,
             runs: Vec::new(),
         };
@@ -333,40 +338,54 @@ impl Opening {
     fn load_catalog(&mut self, disk: &mut dyn BlockingDisk) -> Result<(), OpenError> {
         let catalog = self.superblock.catalog;
         let mut cursor = Cursor::new(&[], None, Direction::Forward);
+        let (mut dictionaries, mut unreadable) = (StoredDictionaries::default(), None);
         loop {
-            let missing = match cursor.next(&self.cache, &catalog) {
-                Step::End => return Ok(()),
-                Step::Missing(page) => page,
-                Step::Entry { key, value, .. } => {
-                    let entry = match value {
-                        crate::tree::Value::Inline(bytes) => Some(bytes),
-                        crate::tree::Value::Overflow(extent) => {
-                            match walk::overflow(&self.cache, &extent) {
-                                Some(bytes) => Some(bytes),
-                                None => {
-                                    let key = key.to_vec();
-                                    read_page(&mut self.cache, extent.page, disk)?;
-                                    cursor.set(&key, None, Direction::Forward);
-                                    continue;
-                                }
-                            }
+            let (key, value) = match cursor.next(&self.cache, &catalog) {
+                Step::End => break,
+                Step::Missing(page) => {
+                    read_page(&mut self.cache, page, disk)?;
+                    continue;
+                }
+                Step::Entry { key, value, .. } => (key, value),
+            };
+            let value = match value.stored(|extent| self.cache.get(extent)) {
+                Ok(Stored::Plain(value)) => value,
+                Ok(Stored::Packed(_)) => return Err(OpenError::CatalogEntry),
+                Err(extent) if unreadable == Some(extent) => &[],
+                Err(extent) => {
+                    let key = key.to_vec();
+                    match read_page(&mut self.cache, extent, disk) {
+                        Err(error) if dictionary_row(&key).is_some() => {
+                            let shard = self.config.log.shard;
+                            tracing::warn!(
+                                "shard {shard}: a copy of a dictionary is corrupt: {error}"
+                            );
+                            unreadable = Some(extent);
                         }
-                    };
-                    if let Some(root) = entry.and_then(|value| dropped_subtree(key, value)) {
-                        self.dropped.push(root);
-                        continue;
+                        read => read?,
                     }
-                    let group = catalog_group(key);
-                    let entry = entry.and_then(CatalogEntry::decode);
-                    let (Some(group), Some(entry)) = (group, entry) else {
-                        return Err(OpenError::CatalogEntry);
-                    };
-                    self.groups.insert(group, GroupState::from_catalog(group, entry));
+                    cursor.set(&key, None, Direction::Forward);
                     continue;
                 }
             };
-            read_page(&mut self.cache, missing, disk)?;
+            if let Some(root) = dropped_subtree(key, value) {
+                self.dropped.push(root);
+            } else if !dictionaries.add(key, value) {
+                let entry = catalog_group(key).zip(CatalogEntry::decode(value));
+                let (group, entry) = entry.ok_or(OpenError::CatalogEntry)?;
+                self.groups.insert(group, GroupState::from_catalog(group, entry));
+            }
         }
+        for (_, state) in self.groups.iter_mut() {
+            if let Some(own) = dictionaries.of(state.id) {
+                state.dictionaries = own.resume(state.tree.totals().bytes);
+            }
+        }
+        self.packing = dictionaries.into_packing();
+        for (_, state) in self.groups.iter_mut() {
+            state.changed |= self.packing.lacks_copy(&state.dictionaries);
+        }
+        Ok(())
     }
 
     fn replay(
@@ -496,6 +515,18 @@ impl Opening {
         let (shard, generation_bytes) = (config.log.shard, config.overlay_generation_bytes);
         groups.finish_recovery(self.members, self.members_without_entries);
         let log = LogWriter::new(self.config.log, recovered, self.trim_lsn, ops::LOG, buffers);
+        let mut pages = PageStore::new(shard, self.cache, self.space);
+        pages.packing = self.packing;
+        pages.packing.configure(config.pack_from_bytes, config.cache_bytes);
+        for (group, state) in groups.iter().filter(|(_, state)| state.dictionaries.is_corrupt) {
+            let id = state.id;
+            tracing::error!(
+                group = id.0,
+                "shard {shard}: both copies of a dictionary of group {id} are corrupt, so its packed items \
+                 cannot be read here"
+            );
+            pages.suspect(group, UNDECODABLE, &groups);
+        }
         Store {
             groups,
             scrubber: Scrubber::new(shard, log.incarnation()),
@@ -507,7 +538,7 @@ impl Opening {
                 generation_bytes,
                 entry_bytes_max,
             ),
-            pages: PageStore::new(shard, self.cache, self.space),
+            pages,
             checkpointer: Checkpointer::new(
                 config,
                 self.node_id,

@@ -55,6 +55,7 @@
 use forebay_core::ids::ShardId;
 use forebay_core::planted::{self, Bug};
 
+use super::packing::UNDECODABLE;
 use super::{Checkpointer, GroupOrdinal, Groups, PageStore, SnapshotReceiver, StoreStats};
 use crate::tree::PageRef;
 
@@ -111,6 +112,7 @@ impl Repair {
             return groups.leak_tree(group);
         }
         let state = groups.get_mut(group);
+        state.dictionaries.is_corrupt |= page == UNDECODABLE;
         let Some(member) = state.member.as_deref_mut().filter(|member| !member.stopped) else {
             return;
         };
@@ -129,11 +131,11 @@ impl Repair {
                 true => "its table is being deleted",
                 false => "the replica will be rebuilt from another member",
             };
-            tracing::warn!(
-                group = id.0,
-                "shard {shard}: page {} of group {id} is corrupt; {then}",
-                page.id
-            );
+            let what = match page {
+                UNDECODABLE => "a packed item or its dictionary".to_owned(),
+                _ => format!("page {}", page.id),
+            };
+            tracing::warn!(group = id.0, "shard {shard}: {what} of group {id} is corrupt; {then}");
         }
         self.damaged_pages += 1;
         groups.note_fault();

@@ -23,6 +23,8 @@
 //! corrupt, and the cache drops the page. In a group of one the cache keeps it, and the scrubber logs and
 //! counts the page.
 //!
+//! **Packed items** are decoded, which also checks their digests.
+//!
 //! Invariant: a slice pins its checkpoint exactly from its start to its end.
 //!
 //! Not verified: the digests and counts that parents keep of their children (`forebay inspect tree` checks
@@ -34,10 +36,12 @@ use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
+use super::packing::UNDECODABLE;
 use super::{Checkpointer, GroupOrdinal, Groups, PageStore, SnapshotReceiver, Work};
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
+use crate::tree::pack::{Dictionaries, Stored};
 use crate::tree::page::{self, PageView};
-use crate::tree::{LEVEL_OVERFLOW, PageRef, Value};
+use crate::tree::{LEVEL_OVERFLOW, OverflowRef, PageRef, Value};
 
 /// However much there is, and however short the period.
 const BYTES_PER_SECOND_MAX: u64 = 64 << 20;
@@ -86,10 +90,34 @@ struct Slice {
     ends_at: Nanos,
     /// From the root on; empty until the root is read.
     path: Vec<Level>,
-    /// Of the last leaf.
-    extents: Vec<PageRef>,
+    /// Of the last leaf, with their keys. The last one stays until it has been read.
+    extents: Vec<(OverflowRef, Vec<u8>)>,
+    is_reading_extent: bool,
     begun: bool,
     leaf_read: bool,
+}
+
+impl Slice {
+    /// Decodes the packed items of a validated page, and lists a leaf's extents. Returns whether all were intact.
+    fn check_items(&mut self, page: PageRef, bytes: &[u8], dictionaries: &Dictionaries) -> bool {
+        let mut buffer = Vec::new();
+        let mut decodes =
+            |key: &[u8], stored: Stored<'_>| dictionaries.plain(key, stored, &mut buffer).is_ok();
+        if page.level > 0 {
+            let extent = self.extents.last().filter(|_| page.level == LEVEL_OVERFLOW);
+            return extent.is_none_or(|(extent, key)| decodes(key, extent.stored(bytes)));
+        }
+        let view = PageView::new(bytes, self.path.last().map_or(&[], Level::last_patch));
+        self.extents.clear();
+        (0..view.count()).all(|entry| match view.value(entry) {
+            Value::Inline(_) => true,
+            Value::Packed(item) => view.with_key(entry, |key| decodes(key, Stored::Packed(item))),
+            Value::Overflow(extent) => {
+                self.extents.push((extent, view.with_key(entry, <[u8]>::to_vec)));
+                true
+            }
+        })
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -256,6 +284,7 @@ impl Scrubber {
             ends_at: now + SLICE_NANOS_MAX,
             path: Vec::new(),
             extents: Vec::new(),
+            is_reading_extent: false,
             begun: false,
             leaf_read: false,
         });
@@ -285,8 +314,10 @@ impl Scrubber {
     fn next_page(&mut self, groups: &Groups) -> Option<PageRef> {
         let Scrubber { slice, key, group, .. } = self;
         let slice = slice.as_mut().expect("a slice is under way");
-        if let Some(extent) = slice.extents.pop() {
-            return Some(extent);
+        slice.extents.pop_if(|_| slice.is_reading_extent);
+        slice.is_reading_extent = !slice.extents.is_empty();
+        if let Some((extent, _)) = slice.extents.last() {
+            return Some(extent.page);
         }
         if !slice.begun {
             slice.begun = true;
@@ -342,15 +373,19 @@ impl Scrubber {
         let buf = done.buf.expect("a read brings its buffer back");
         let shard = self.shard;
         let whole = done.result.is_ok() && page::validate(&buf, &page, shard).is_ok();
-        let Some(slice) = &mut self.slice else {
+        // A dropped group's dictionaries may be gone.
+        let is_scrubbed =
+            self.slice.as_ref().is_some_and(|it| self.is_scrubbed(it.group, it.id, groups));
+        let Some(slice) = self.slice.as_mut().filter(|_| is_scrubbed) else {
             self.keep_spare(buf);
             return None;
         };
         slice.blocks_read += u64::from(page.blocks);
         slice.blocks_left = slice.blocks_left.saturating_sub(u64::from(page.blocks));
-        if !whole {
+        if !whole || !slice.check_items(page, &buf, pages.dictionaries()) {
             self.keep_spare(buf);
-            return self.page_failed(page, again, groups, pages, checkpointer);
+            let corrupt = self.page_failed(page, again, groups, pages, checkpointer);
+            return corrupt.map(|(group, page)| (group, if whole { UNDECODABLE } else { page }));
         }
         self.stats.pages += 1;
         if (1..LEVEL_OVERFLOW).contains(&page.level) {
@@ -359,14 +394,6 @@ impl Scrubber {
             let next = PageView::new(&buf, &patch).child_index(&self.key);
             slice.path.push(Level { buf, patch, next });
             return None;
-        }
-        if page.level == 0 {
-            let view = PageView::new(&buf, slice.path.last().map_or(&[], Level::last_patch));
-            let values = (0..view.count()).map(|entry| view.value(entry));
-            slice.extents.extend(values.filter_map(|value| match value {
-                Value::Overflow(extent) => Some(extent.page),
-                Value::Inline(_) => None,
-            }));
         }
         self.keep_spare(buf);
         None

@@ -78,6 +78,7 @@ struct Entry {
     tail_bytes: u32,
     form: Form,
     is_from_wide_leaf: bool,
+    is_packed: bool,
     /// Its slot in the old leaf, unless it is new.
     old_slot: Option<u16>,
     /// Zero in an interior page, as is the digest.
@@ -95,6 +96,7 @@ impl Entry {
             tail_bytes: 0,
             form,
             is_from_wide_leaf: false,
+            is_packed: false,
             old_slot: None,
             item_bytes: 0,
             digest: 0,
@@ -253,19 +255,31 @@ impl Builder {
 
     fn push_value(&mut self, at: usize, value: &Value<'_>, digest: u128) -> &mut Entry {
         debug_assert!(self.level == 0);
-        let item_bytes = value.item_bytes() as u32;
-        let body = |overflow| page::leaf_body(digest, item_bytes, overflow);
+        let mut item_bytes = value.item_bytes() as u32;
+        let body = |flags, overflow| page::leaf_body(digest, item_bytes | flags, overflow);
         let entry = match value {
             Value::Inline(item) if self.version > PageVersion::V1 => {
                 let (form, spans) = entry::find_spans(&self.bytes[at..], item);
                 self.push(at, form, &spans[..form.fixed_bytes(0)], item)
             }
-            Value::Inline(item) => self.push(at, Form::Full, &body(false), item),
+            Value::Inline(item) => self.push(at, Form::Full, &body(0, false), item),
+            Value::Packed(packed) => {
+                assert!(
+                    self.version >= PageVersion::V5,
+                    "its dictionary or its leaf raised the version"
+                );
+                if planted::has(Bug::CountPackedBytes) {
+                    item_bytes = packed.packed_bytes() as u32;
+                }
+                self.push(at, Form::Full, packed.fixed, packed.body)
+            }
             Value::Overflow(extent) => {
-                self.push(at, Form::Full, &body(true), &page::overflow_tail(&extent.page))
+                let flags = if extent.is_packed { page::PACKED_BIT } else { 0 };
+                self.push(at, Form::Full, &body(flags, true), &page::overflow_tail(&extent.page))
             }
         };
         (entry.item_bytes, entry.digest) = (item_bytes, digest);
+        entry.is_packed = matches!(value, Value::Packed(_));
         entry
     }
 
@@ -400,11 +414,25 @@ impl Builder {
         let bytes = self.truncated_size();
         // Evening out two leaves would write both, and free none.
         let stay_two = |next: ChildRef| {
-            bytes as u64 + next.totals.bytes + SLOT_BYTES as u64 * next.totals.items
+            bytes as u64 + self.as_packed(next.totals.bytes) + SLOT_BYTES as u64 * next.totals.items
                 > capacity(1) as u64
         };
-        let is_lazy = self.makes_v2_leaves() && next.is_some_and(stay_two);
-        !self.may_widen() && bytes < if is_lazy { LAZY_BYTES } else { UNDERFULL_BYTES }
+        let is_lazy = || self.makes_v2_leaves() && next.is_some_and(stay_two);
+        !self.may_widen() && (bytes < LAZY_BYTES || bytes < UNDERFULL_BYTES && !is_lazy())
+    }
+
+    /// Estimates the stored size of a sibling's [`Totals::bytes`], which are plain, by the ratio of these entries
+    /// (**Rule (packed estimates)**).
+    fn as_packed(&self, plain_bytes: u64) -> u64 {
+        let (mut plain, mut stored) = (1, 1);
+        for entry in &self.entries[self.start..] {
+            let packed = entry.fixed_bytes + entry.tail_bytes;
+            plain += u64::from(entry.key_bytes + entry.item_bytes);
+            stored += u64::from(
+                entry.key_bytes + if entry.is_packed { packed } else { entry.item_bytes },
+            );
+        }
+        plain_bytes.saturating_mul(stored) / plain
     }
 
     /// Whether a nearly full page can be cut off and what stays fills half of another. Large entries wait until they
@@ -416,7 +444,8 @@ impl Builder {
     }
 
     /// If the entries exceed one leaf, and would fit two together with those of the `next`: the [`Totals::bytes`] of
-    /// a full one. It is an estimate, because `next` has not been read.
+    /// a full one. It is an estimate, because `next` has not been read. All bytes are plain, so it assumes that
+    /// both leaves are packed alike.
     pub(crate) fn fits_beside(&self, next: &ChildRef) -> Option<u64> {
         let overflows = (capacity(1) + 1..PACKED_AND_HALF_BYTES).contains(&self.truncated_size());
         if !overflows || !self.makes_v2_leaves() || self.may_widen() || next.page.blocks > 1 {

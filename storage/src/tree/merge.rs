@@ -54,10 +54,11 @@ pub use input::{Change, MergeInput};
 
 use super::build::{Builder, Fill};
 use super::open::{Cut, Open, Within, first_separator, push_old};
+use super::pack::Packer;
 use super::page::{PAGE_BLOCKS_MAX, PageVersion, PageView, Run};
 use super::place::{Blocked, Room, next_page, store_item};
 use super::read_ahead::ReadAhead;
-use super::{ChildRef, LEVELS_MAX, PageRef, TreeRef, Value};
+use super::{ChildRef, LEVELS_MAX, PageRef, TreeRef};
 use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::space::SpaceMap;
@@ -149,6 +150,8 @@ pub struct Merge {
     lost: Option<PageRef>,
     /// Its pages are borrowed: no checkpoint holds them until it adopts them.
     borrows: bool,
+    /// Packs the new items once it has a dictionary. Starting over takes that away.
+    pub packer: Packer,
 }
 
 /// What a merge did.
@@ -190,6 +193,7 @@ impl Merge {
             within: None,
             lost: None,
             borrows: false,
+            packer: Packer::default(),
         }
     }
 
@@ -215,6 +219,7 @@ impl Merge {
         (self.appending, self.replaces_reused_leaf) = (false, false);
         (self.within, self.lost) = (None, None);
         self.read_ahead.reset();
+        self.packer.reset();
         self.stats = MergeStats::default();
     }
 
@@ -265,6 +270,7 @@ impl Merge {
         self.freed.clear();
         self.replaced_blocks = 0;
         self.builders.iter_mut().for_each(Builder::clear);
+        self.packer.reset();
         self.state = State::Done(self.tree);
     }
 
@@ -582,32 +588,26 @@ impl Merge {
         }
         let old = same.then(|| view.value(at));
         let old_bytes = old.map(|old| old.item_bytes());
-        let replaced = old.and_then(|old| match old {
-            Value::Inline(_) => None,
-            Value::Overflow(extent) => Some((extent.page.id, extent.page.blocks)),
-        });
+        let replaced = old.and_then(|old| old.extent());
         let gone = if same { Digest(view.digest(at)) } else { Digest::EMPTY };
         let mut put = Digest::EMPTY;
         let appending = at == open.count && open.upper.is_none();
         let mut cost = 2;
         match change {
             Change::Put(item) => {
-                let (stats, allocated) = (&mut self.stats, &mut self.allocated);
-                let value = store_item(stats, key, item, Room::Extent, cache, space, allocated)?;
-                if let Value::Overflow(extent) = &value {
-                    cost += usize::from(extent.page.blocks) * BLOCK_COPY_COST;
-                }
                 put = Digest::of(key, item);
-                self.builders[0].push_item([key, &[]], &value, put.0);
-                open.pushed = true;
-                open.changed = true;
+                cost += self.put((key, item, put), cache, space)?;
                 self.appending = appending;
             }
-            Change::Delete => open.changed |= same,
+            Change::Delete => {}
             Change::Trim { .. } => unreachable!("handled above"),
         }
         // Only now, when nothing can stop the change any more.
-        if let Some((id, blocks)) = replaced {
+        let (open, is_put) =
+            (self.open.last_mut().expect("looked at above"), matches!(change, Change::Put(_)));
+        open.pushed |= is_put;
+        open.changed |= is_put || same;
+        if let Some(PageRef { id, blocks, .. }) = replaced {
             self.freed.push((id, blocks));
             self.replaced_blocks += u64::from(blocks);
         }
@@ -618,6 +618,23 @@ impl Merge {
         input.advance(gone, put);
         self.stats.changes += 1;
         Ok(cost + passed)
+    }
+
+    /// Gives a new item to the leaf builder, and returns the cost.
+    #[inline]
+    fn put(
+        &mut self,
+        (key, item, digest): (&[u8], &[u8], Digest),
+        cache: &mut PageCache,
+        space: &mut SpaceMap,
+    ) -> Result<usize, Blocked> {
+        let room = if self.borrows { Room::Borrowed } else { Room::Extent };
+        let forms = (item, self.packer.pack(key, item, digest.0));
+        let value =
+            store_item(&mut self.stats, key, forms, room, cache, space, &mut self.allocated)?;
+        self.builders[0].push_item([key, &[]], &value, digest.0);
+        let blocks = value.extent().map_or(0, |extent| usize::from(extent.blocks));
+        Ok(blocks * BLOCK_COPY_COST + self.packer.take_cost())
     }
 
     /// All changes into an empty tree.
@@ -645,14 +662,8 @@ impl Merge {
             cost += 2;
             let mut put = Digest::EMPTY;
             if let Change::Put(item) = change {
-                let room = if self.borrows { Room::Borrowed } else { Room::Extent };
-                let (stats, allocated) = (&mut self.stats, &mut self.allocated);
-                let value = store_item(stats, key, item, room, cache, space, allocated)?;
-                if let Value::Overflow(extent) = &value {
-                    cost += usize::from(extent.page.blocks) * BLOCK_COPY_COST;
-                }
                 put = Digest::of(key, item);
-                self.builders[0].push_item([key, &[]], &value, put.0);
+                cost += self.put((key, item, put), cache, space)?;
             }
             input.advance(Digest::EMPTY, put);
             cost += input.take_cost();

@@ -21,6 +21,7 @@
 //! | part | idea |
 //! |---|---|
 //! | [`page`] | bytes of a page; validation when it enters the cache |
+//! | [`pack`] | items that are compressed with a dictionary |
 //! | [`walk`] | one key, or a range in either direction |
 //! | [`merge`] | a sorted stream of changes into a new tree |
 //! | [`halve`] | where to divide a tree by its bytes |
@@ -40,6 +41,7 @@ pub(crate) mod build;
 pub mod halve;
 pub mod merge;
 mod open;
+pub mod pack;
 pub mod page;
 mod place;
 pub(crate) mod read_ahead;
@@ -50,6 +52,8 @@ pub mod walk;
 mod tests;
 
 use forebay_core::changes::rows;
+
+use pack::{Packed, Stored};
 
 /// Levels that a tree may have. Long keys give a fan-out of at least 3, ordinary ones about 50, so
 /// no file is large enough to need more.
@@ -182,8 +186,23 @@ impl TreeRef {
 pub struct OverflowRef {
     /// The extent.
     pub page: PageRef,
-    /// Bytes of the item.
+    /// Bytes of the plain item.
     pub item_bytes: u32,
+    /// The extent has the item in [packed](pack) form.
+    pub is_packed: bool,
+}
+
+impl OverflowRef {
+    /// The item in the validated `extent`.
+    #[inline]
+    #[must_use]
+    pub fn stored<'a>(&self, extent: &'a [u8]) -> Stored<'a> {
+        let bytes = page::overflow_item(extent);
+        match self.is_packed {
+            true => Stored::Packed(Packed::parse(bytes).unwrap_or(Packed::MALFORMED)),
+            false => Stored::Plain(bytes),
+        }
+    }
 }
 
 /// A leaf entry's item: in the page, or in an extent of its own.
@@ -191,16 +210,44 @@ pub struct OverflowRef {
 pub enum Value<'a> {
     /// The item's bytes.
     Inline(&'a [u8]),
-    /// Where they are.
+    /// The item in packed form.
+    Packed(Packed<'a>),
+    /// Where its bytes are.
     Overflow(OverflowRef),
 }
 
-impl Value<'_> {
-    /// Bytes of the item.
+impl<'a> Value<'a> {
+    /// The item's extent, if it has one.
+    #[must_use]
+    pub fn extent(&self) -> Option<PageRef> {
+        match self {
+            Value::Overflow(extent) => Some(extent.page),
+            Value::Inline(_) | Value::Packed(_) => None,
+        }
+    }
+
+    /// The item's bytes. `read` gives those of a validated extent.
+    ///
+    /// # Errors
+    /// The extent, if `read` does not have it.
+    #[inline]
+    pub fn stored(
+        self,
+        read: impl FnOnce(&PageRef) -> Option<&'a [u8]>,
+    ) -> Result<Stored<'a>, PageRef> {
+        match self {
+            Value::Inline(item) => Ok(Stored::Plain(item)),
+            Value::Packed(packed) => Ok(Stored::Packed(packed)),
+            Value::Overflow(extent) => Ok(extent.stored(read(&extent.page).ok_or(extent.page)?)),
+        }
+    }
+
+    /// Bytes of the plain item.
     #[must_use]
     pub fn item_bytes(&self) -> u64 {
         match self {
             Value::Inline(item) => item.len() as u64,
+            Value::Packed(packed) => packed.item_bytes() as u64,
             Value::Overflow(extent) => u64::from(extent.item_bytes),
         }
     }

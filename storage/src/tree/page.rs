@@ -18,7 +18,7 @@
 //! |---|---|---|---|
 //! | 0 | 4 | crc | crc32 of the page from offset 4 to its end |
 //! | 4 | 4 | magic | "FBpg" |
-//! | 8 | 1 | version | 1 to 4; always 1 in overflow |
+//! | 8 | 1 | version | 1 to 5; always 1 in overflow |
 //! | 9 | 1 | kind | 1 leaf, 2 interior, 3 overflow |
 //! | 10 | 2 | blocks | length of the page in blocks |
 //! | 12 | 2 | shard | the shard whose file this is |
@@ -76,8 +76,11 @@ const LARGE_ENTRY_BYTES_MAX: usize = (PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYT
 const EXTENT_FILL_PERCENT_MIN: usize = 64;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"FBpg");
-const VERSION: u8 = PageVersion::V4 as u8;
+const VERSION: u8 = PageVersion::V5 as u8;
 const OVERFLOW_BIT: u32 = 1 << 31;
+pub(super) const PACKED_BIT: u32 = 1 << 30;
+/// The item's length, in the field that has these two flags.
+pub(super) const LENGTH_MASK: u32 = PACKED_BIT - 1;
 
 const CRC: usize = 0;
 const MAGIC_AT: usize = 4;
@@ -110,7 +113,7 @@ const _: () = assert!(
     entry::SHORT_CHILD_BYTES + dead::Dead::BYTES_MAX <= CHILD_BYTES,
     "reservations for long separators cover a reference with marks"
 );
-const _: () = assert!(ENCODED_ITEM_BYTES_MAX < OVERFLOW_BIT as usize);
+const _: () = assert!(ENCODED_ITEM_BYTES_MAX < PACKED_BIT as usize);
 const _: () = assert!(OVERFLOW_BLOCKS_MAX < 1 << 16);
 const _: () = assert!(
     3 * (SLOT_BYTES + LEAF_FIXED_BYTES + 24 + 1024 + 128) <= BLOCK_BYTES - HEADER_BYTES,
@@ -140,6 +143,8 @@ pub enum PageVersion {
     V3 = 3,
     /// Adds patches that insert and remove entries, and references that mark a leaf's dead entries.
     V4 = 4,
+    /// Adds [packed items](super::pack).
+    V5 = 5,
 }
 
 impl PageVersion {
@@ -150,7 +155,8 @@ impl PageVersion {
             1 => PageVersion::V1,
             2 => PageVersion::V2,
             3 => PageVersion::V3,
-            _ => PageVersion::V4,
+            4 => PageVersion::V4,
+            _ => PageVersion::V5,
         }
     }
 }

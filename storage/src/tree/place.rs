@@ -2,6 +2,7 @@
 
 use super::build::{Builder, Fill, Plan};
 use super::merge::MergeStats;
+use super::pack::Packed;
 use super::page::{self, PageVersion, Place};
 use super::{LEVEL_OVERFLOW, OverflowRef, Value};
 use crate::block::BlockBuf;
@@ -18,8 +19,14 @@ pub(super) enum Blocked {
 #[derive(Clone, Copy)]
 pub(super) enum Room {
     Page,
-    WideLeaf { is_rewrite: bool },
+    WideLeaf {
+        is_rewrite: bool,
+    },
     Extent,
+    /// A part of the extent of so many blocks that was reserved for the plain item.
+    PackedExtent {
+        reserved: u16,
+    },
     Borrowed,
 }
 
@@ -59,6 +66,7 @@ fn new_page(
         Room::Page => space.allocate(n),
         Room::WideLeaf { is_rewrite } => space.allocate_wide_leaf(n, is_rewrite),
         Room::Extent => space.allocate_extent(n),
+        Room::PackedExtent { reserved } => space.allocate_within_extent(n, reserved),
         Room::Borrowed => space.borrow(n),
     };
     match found {
@@ -70,38 +78,50 @@ fn new_page(
     }
 }
 
-/// The form in which a leaf entry holds an item; a big one is written to an extent.
+/// The form in which a leaf entry holds an item; a big one is written to an extent. `packed` is what the
+/// [packer](super::pack::Packer) has made of it.
+///
+/// **Rule (packed space).** Admission has reserved for the plain item, so the packed one takes no longer run.
 pub(super) fn store_item<'a>(
     stats: &mut MergeStats,
     key: &[u8],
-    item: &'a [u8],
+    (item, packed): (&'a [u8], Option<&'a [u8]>),
     room: Room,
     cache: &mut PageCache,
     space: &mut SpaceMap,
     allocated: &mut Vec<(u64, u16)>,
 ) -> Result<Value<'a>, Blocked> {
-    if !page::goes_to_overflow(key.len(), item.len())
-        || cache.page_version() >= PageVersion::V3 && page::is_paired_row(key, item.len())
-    {
-        return Ok(Value::Inline(item));
-    }
-    let blocks = page::overflow_blocks(item.len());
+    let version = cache.page_version();
     // On a full disk, only the reserved extent is a certain run.
-    if cache.page_version() > PageVersion::V1
-        && page::is_large_entry(key, item.len())
-        && (blocks == 1 || !space.cannot_grow())
-    {
-        if matches!(room, Room::Extent) {
-            space.release_extent(blocks as u16);
+    let fits_leaf = |bytes| {
+        !page::goes_to_overflow(key.len(), bytes)
+            || version >= PageVersion::V3 && page::is_paired_row(key, bytes)
+            || version > PageVersion::V1
+                && page::is_large_entry(key, bytes)
+                && (page::overflow_blocks(bytes) == 1 || !space.cannot_grow())
+    };
+    let reserved = page::overflow_blocks(item.len());
+    let packed =
+        packed.filter(|it| fits_leaf(it.len()) || page::overflow_blocks(it.len()) < reserved);
+    let bytes = packed.unwrap_or(item);
+    if fits_leaf(bytes.len()) {
+        if reserved > 1 && matches!(room, Room::Extent) {
+            space.release_extent(reserved as u16);
         }
-        return Ok(Value::Inline(item));
+        return Ok(packed.and_then(Packed::parse).map_or(Value::Inline(item), Value::Packed));
     }
+    let room = match room {
+        Room::Extent if packed.is_some() => Room::PackedExtent { reserved: reserved as u16 },
+        room => room,
+    };
+    let blocks = page::overflow_blocks(bytes.len());
     let (mut buf, place) = new_page(blocks, room, cache, space)?;
-    let page = page::write_overflow(&mut buf, place, item);
+    let page = page::write_overflow(&mut buf, place, bytes);
     debug_assert_eq!(page.level, LEVEL_OVERFLOW);
     cache.insert(page, buf);
     allocated.push((page.id, page.blocks));
     stats.pages_written += 1;
     stats.blocks_written += blocks as u64;
-    Ok(Value::Overflow(OverflowRef { page, item_bytes: item.len() as u32 }))
+    let (item_bytes, is_packed) = (item.len() as u32, packed.is_some());
+    Ok(Value::Overflow(OverflowRef { page, item_bytes, is_packed }))
 }

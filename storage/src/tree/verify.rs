@@ -2,13 +2,14 @@
 //!
 //! The walk continues past corrupt pages. It validates each page as the cache does, and then against its
 //! parent: checksum, key range, item count, bytes and digest. It checks each item against the digest in its
-//! entry, if that has one.
+//! entry, if that has one, and decodes packed items for that.
 
 use forebay_core::digest::Digest;
 use forebay_core::ids::ShardId;
 
+use super::pack::{Dictionaries, Stored};
 use super::page::{self, PageError, PageVersion, PageView};
-use super::{PageRef, Subtree, Totals, TreeRef, Value};
+use super::{PageRef, Subtree, Totals, TreeRef};
 use crate::block::{BlockBuf, DiskError};
 
 /// Something wrong with a tree.
@@ -49,6 +50,14 @@ pub enum Damage {
         /// Which entry.
         entry: usize,
     },
+    /// A packed item whose dictionary is lost, or whose bytes do not give the item.
+    #[error("page {}: the packed item of entry {entry} cannot be decoded", page.id)]
+    Undecodable {
+        /// Which leaf.
+        page: PageRef,
+        /// Which entry.
+        entry: usize,
+    },
     /// An item that does not give the digest in its entry.
     #[error("page {}: the item of entry {entry} does not give its digest", page.id)]
     ItemDigest {
@@ -80,6 +89,12 @@ pub struct Report {
     pub blocks: u64,
     /// Bytes in use in tree pages.
     pub used_bytes: u64,
+    /// The same without dead entries.
+    pub live_bytes: u64,
+    /// Packed items.
+    pub packed_items: u64,
+    /// The bytes that packing has taken off them.
+    pub saved_bytes: u64,
     /// Bytes of tree pages.
     pub page_bytes: u64,
     /// Everything found wrong.
@@ -88,25 +103,27 @@ pub struct Report {
 
 struct Walk<'a, R, V> {
     shard: ShardId,
+    dictionaries: &'a Dictionaries,
     read: &'a mut R,
     visit: &'a mut V,
     report: Report,
 }
 
-/// Walks `tree`. `read` gives the bytes of an extent; `visit` is told of every reference met, before
+/// Walks a `tree` without packed items. `read` gives the bytes of an extent; `visit` is told of every reference met, before
 /// it is read.
 pub fn verify<R, V>(shard: ShardId, tree: &TreeRef, read: &mut R, visit: &mut V) -> Report
 where
     R: FnMut(&PageRef) -> Result<BlockBuf, DiskError>,
     V: FnMut(&PageRef),
 {
-    verify_subtree(shard, tree.subtree(), read, visit)
+    verify_subtree(shard, tree.subtree(), &Dictionaries::default(), read, visit)
 }
 
-/// The same for a part of a tree.
-pub(crate) fn verify_subtree<R, V>(
+/// The same for any tree, or for a part of one.
+pub fn verify_subtree<R, V>(
     shard: ShardId,
     subtree: Option<Subtree>,
+    dictionaries: &Dictionaries,
     read: &mut R,
     visit: &mut V,
 ) -> Report
@@ -114,7 +131,7 @@ where
     R: FnMut(&PageRef) -> Result<BlockBuf, DiskError>,
     V: FnMut(&PageRef),
 {
-    let mut walk = Walk { shard, read, visit, report: Report::default() };
+    let mut walk = Walk { shard, dictionaries, read, visit, report: Report::default() };
     if let Some(root) = &subtree {
         walk.child(root, &[], None);
     }
@@ -156,6 +173,7 @@ where
         }
         self.report.patched_pages += u64::from(page.level == 1 && !patch.is_empty());
         self.report.used_bytes += u64::from(view.used_bytes());
+        self.report.live_bytes += u64::from(view.live_bytes());
         self.report.version_1_pages += u64::from(PageVersion::of(&buf) == PageVersion::V1);
         self.report.page_bytes += buf.len() as u64;
         let (expected, found) = (child.totals, view.totals());
@@ -194,23 +212,26 @@ where
     fn leaf(&mut self, page: &PageRef, view: &PageView<'_>) {
         self.report.leaves += 1;
         self.report.dead_entries += (view.as_stored().count() - view.count()) as u64;
-        let mut key = Vec::new();
+        let (mut key, mut buffer) = (Vec::new(), Vec::new());
         for entry in 0..view.count() {
             key.clear();
             view.key_into(entry, &mut key);
-            let sound = match view.value(entry) {
-                Value::Inline(item) => {
-                    view.stored_digest(entry).is_none_or(|it| it == Digest::of(&key, item).0)
-                }
-                Value::Overflow(extent) => {
-                    let Some(buf) = self.page(&extent.page) else { continue };
-                    self.report.extents += 1;
-                    let item = page::overflow_item(&buf);
-                    item.len() == extent.item_bytes as usize
-                        && Digest::of(&key, item).0 == view.digest(entry)
-                }
+            let value = view.value(entry);
+            let extent = value.extent().and_then(|extent| self.page(&extent));
+            self.report.extents += u64::from(extent.is_some());
+            let Ok(stored) = value.stored(|_| extent.as_deref()) else { continue };
+            let Ok(item) = self.dictionaries.plain(&key, stored, &mut buffer) else {
+                self.report.damages.push(Damage::Undecodable { page: *page, entry });
+                continue;
             };
-            if !sound {
+            if let Stored::Packed(packed) = stored {
+                let packed_bytes = page::LEAF_FIXED_BYTES + packed.packed_bytes();
+                self.report.packed_items += 1;
+                self.report.saved_bytes += item.len().saturating_sub(packed_bytes) as u64;
+            }
+            if item.len() as u64 != value.item_bytes()
+                || view.stored_digest(entry).is_some_and(|it| it != Digest::of(&key, item).0)
+            {
                 self.report.damages.push(Damage::ItemDigest { page: *page, entry });
             }
         }

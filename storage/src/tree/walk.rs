@@ -10,8 +10,9 @@
 
 use forebay_core::digest::Digest;
 
+use super::pack::{Packed, Stored};
+use super::page::PageView;
 use super::page::dead::Dead;
-use super::page::{PageView, overflow_item};
 use super::{LEVELS_MAX, OverflowRef, PageRef, TreeRef, Value};
 use crate::cache::PageCache;
 use crate::prefetch::touch_lines;
@@ -21,6 +22,8 @@ use crate::prefetch::touch_lines;
 pub enum Lookup<'c> {
     /// The item's bytes, borrowed from the page cache.
     Found(&'c [u8]),
+    /// The item in packed form, likewise.
+    FoundPacked(Packed<'c>),
     /// The item is too large for its leaf, and is stored in separate contiguous blocks, called an *extent*.
     /// [`overflow`] reads the item from there.
     FoundOverflow(OverflowRef),
@@ -54,7 +57,7 @@ const NEAR_BYTES: usize = 1_500;
 /// The most keys that [`keys_near`] returns, which bounds the extra work of one write.
 const NEAR_KEYS_MAX: usize = 4;
 
-/// Returns a few keys that lie near `key` in the same leaf, and whose items satisfy `wanted`. The result is empty
+/// Returns a few keys that lie near `key` in the same leaf, and whose plain items satisfy `wanted`. The result is empty
 /// unless the leaf is cached.
 pub fn keys_near(
     cache: &PageCache,
@@ -68,11 +71,16 @@ pub fn keys_near(
     let mut collect = |entries: &mut dyn Iterator<Item = usize>| {
         let mut distance = 0;
         for entry in entries {
-            let Value::Inline(item) = leaf.value(entry) else { continue };
-            if keys.len() < NEAR_KEYS_MAX && wanted(item) {
-                keys.push(leaf.with_key(entry, <[u8]>::to_vec));
-            }
-            distance += item.len();
+            distance += match leaf.value(entry) {
+                Value::Inline(item) => {
+                    if keys.len() < NEAR_KEYS_MAX && wanted(item) {
+                        keys.push(leaf.with_key(entry, <[u8]>::to_vec));
+                    }
+                    item.len()
+                }
+                Value::Packed(packed) => packed.packed_bytes(),
+                Value::Overflow(_) => 0,
+            };
             if distance > NEAR_BYTES {
                 break;
             }
@@ -162,6 +170,7 @@ fn in_leaf<'c>(view: &PageView<'c>, place: Result<usize, usize>) -> Lookup<'c> {
         Err(_) => Lookup::Absent,
         Ok(i) => match view.value(i) {
             Value::Inline(item) => Lookup::Found(item),
+            Value::Packed(packed) => Lookup::FoundPacked(packed),
             Value::Overflow(extent) => Lookup::FoundOverflow(extent),
         },
     }
@@ -170,8 +179,8 @@ fn in_leaf<'c>(view: &PageView<'c>, place: Result<usize, usize>) -> Lookup<'c> {
 /// The large item that is stored in `extent`, its own range of blocks outside the leaf. None if those blocks are not in
 /// the cache.
 #[must_use]
-pub fn overflow<'c>(cache: &'c PageCache, extent: &OverflowRef) -> Option<&'c [u8]> {
-    cache.get(&extent.page).map(overflow_item)
+pub fn overflow<'c>(cache: &'c PageCache, extent: &OverflowRef) -> Option<Stored<'c>> {
+    cache.get(&extent.page).map(|bytes| extent.stored(bytes))
 }
 
 /// The order in which a cursor yields keys.
@@ -492,9 +501,6 @@ impl Cursor {
                 .checked_sub(distance + 1)
                 .filter(|entry| leaf.compare(*entry, &self.lower).is_ge()),
         });
-        entries.filter_map(|entry| match leaf.value(entry) {
-            Value::Overflow(extent) => Some(extent.page),
-            Value::Inline(_) => None,
-        })
+        entries.filter_map(|entry| leaf.value(entry).extent())
     }
 }

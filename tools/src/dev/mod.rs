@@ -185,6 +185,9 @@ pub(crate) struct Args {
     /// For benchmarks only: with 'off', the WAL fills up and writes then fail
     #[arg(long, value_name = "on|off", default_value = "on", hide = true)]
     checkpoint: Switch,
+    /// Compress items; `off` is the control run of measurements
+    #[arg(long, value_name = "on|off", default_value = "off", hide = true)]
+    compress: Switch,
     /// How long an idle shard polls before it sleeps; polling uses the whole core
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 0)]
     busy_poll_microseconds: u32,
@@ -530,6 +533,7 @@ impl Args {
         }
         config.checkpoint.interval_seconds = self.checkpoint_seconds;
         config.checkpoint.enabled = self.checkpoint == Switch::On;
+        config.compress = self.compress == Switch::On;
         config.pin_cores = !self.no_pin;
         if self.tls {
             config.tls = Some(TlsFiles::in_directory(&certificates(&config.data_dir), "node-1"));

@@ -64,6 +64,8 @@ impl Pages {
             view.key_into(at, &mut key);
             match view.value(at) {
                 Value::Inline(value) => visit(&key, value),
+                // Only catalogs and reserved rows are looked at, which are never packed.
+                Value::Packed(_) => {}
                 Value::Overflow(extent) => {
                     self.page(extent.page)
                         .iter()

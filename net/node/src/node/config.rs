@@ -225,6 +225,8 @@ pub struct NodeConfig {
     pub rebuild_bytes_per_second: Option<u64>,
     /// Every page is read from the disk, and checked, once in this time; 0: only those that are asked for.
     pub scrub_seconds: u32,
+    /// Checkpoints pack new items, from cluster version 18 on.
+    pub compress: bool,
     /// The replicas of each group that is led here are compared once in this time, at most; 0: never.
     pub compare_seconds: u32,
     /// A partition that is led here and has more bytes than this is divided; 0: only where an operator asks.
@@ -321,6 +323,7 @@ impl NodeConfig {
             snapshot_bytes_per_second: SnapshotSettings::DEFAULT.bytes_per_second,
             rebuild_bytes_per_second: Some(REBUILD_BYTES_PER_SECOND),
             scrub_seconds: SCRUB_SECONDS,
+            compress: false,
             compare_seconds: COMPARE_SECONDS,
             split_bytes: SPLIT_BYTES,
             split_by_load: false,

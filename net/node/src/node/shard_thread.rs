@@ -443,6 +443,7 @@ pub(super) fn store_config(
         merge_slice_micros: config.checkpoint.slice_microseconds,
         checkpoint_rest_nanos: u64::from(config.checkpoint.rest_microseconds) * Nanos::PER_MICRO,
         marker_nanos: MARKER_NANOS,
+        pack_from_bytes: config.compress.then_some(forebay_storage::store::PACK_FROM_BYTES),
     }
 }
 

@@ -107,7 +107,7 @@ impl<'a> ReplicaView<'a> {
         self,
         key: impl FnOnce(GroupId) -> RowKey,
     ) -> Result<Option<&'a [u8]>, Blocked> {
-        match self.store.get(self.group, &key(self.id())) {
+        match self.store.get_reserved(self.group, &key(self.id())) {
             Read::Item(value) => Ok(Some(value)),
             Read::Absent => Ok(None),
             Read::Wait(page) => Err(Blocked::Page(page)),

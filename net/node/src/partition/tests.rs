@@ -299,7 +299,10 @@ fn a_busy_index_purges_only_current_tombstones_below_its_floor_beside_a_write() 
         }
         apply(log, disk);
         let has = |key: &[u8]| {
-            matches!(log.store.get(log.group, key), forebay_storage::store::Read::Item(_))
+            matches!(
+                log.store.get(log.group, key, &mut Vec::new()),
+                forebay_storage::store::Read::Item(_)
+            )
         };
         assert_eq!(Vec::from_iter((0..=20).filter(|it| has(&key(*it)))), [0, 3, 4, 5, 19, 20]);
         assert!(has(&reserved));

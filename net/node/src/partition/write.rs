@@ -256,7 +256,7 @@ impl Partition {
             Current::Item { .. } | Current::Absent { .. } => {}
         }
         if planted::has(Bug::OldImageStale)
-            && let Read::Item(applied) = log.store.get(log.group, key)
+            && let Read::Item(applied) = log.store.get(log.group, key, &mut Vec::new())
         {
             applied.clone_into(old);
         }

@@ -667,7 +667,7 @@ impl World {
             return true;
         };
         let node = &mut self.nodes[leader];
-        match node.store.get(node.group, key) {
+        match node.store.get(node.group, key, &mut Vec::new()) {
             Read::Item(found) => assert!(found == item, "never served: {key:?}"),
             Read::Absent => panic!("{key:?} was acknowledged"),
             Read::Damaged => return false,
@@ -682,7 +682,7 @@ impl World {
     fn damage(&mut self, index: usize) {
         for key in self.items.keys() {
             let node = &mut self.nodes[index];
-            if let Read::Wait(page) = node.store.get(node.group, key) {
+            if let Read::Wait(page) = node.store.get(node.group, key, &mut Vec::new()) {
                 let id = node.store.fetch(page).0;
                 node.disk.flip_bit(ShardFile::Pages, id * BLOCK_BYTES as u64 + 100, 3);
                 self.hit = Some(key.clone());

@@ -79,6 +79,7 @@ struct FileConfig {
     checkpoint_rest_microseconds: Option<u32>,
     snapshot_bytes_per_second: Option<ByteSize>,
     rebuild_bytes_per_second: Option<ByteSize>,
+    compress: Option<bool>,
     scrub_seconds: Option<u32>,
     compare_seconds: Option<u32>,
     split_bytes: Option<ByteSize>,
@@ -339,6 +340,7 @@ impl FileConfig {
         let budget =
             config.rebuild_bytes_per_second.filter(|_| self.snapshot_bytes_per_second.is_none());
         config.rebuild_bytes_per_second = bytes(self.rebuild_bytes_per_second).or(budget);
+        set(&mut config.compress, self.compress);
         set(&mut config.scrub_seconds, self.scrub_seconds);
         set(&mut config.compare_seconds, self.compare_seconds);
         set(&mut config.split_bytes, bytes(self.split_bytes));

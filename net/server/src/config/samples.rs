@@ -94,6 +94,10 @@ memory = "auto"
 # rate adapts to the need. A low limit leaves groups short of a replica for longer.
 # snapshot_bytes_per_second = "64MiB"
 
+# Checkpoints compress each new item, once cluster version 18 is active. That about halves the space of typical
+# items, and costs CPU time in reads and writes. With false, items that are compressed already stay readable.
+# compress = false
+
 # The scrubber verifies every page once in this time (two weeks), to find corruption while other replicas are
 # intact; 0 disables it.
 # scrub_seconds = 1209600

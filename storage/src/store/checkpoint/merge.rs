@@ -23,7 +23,7 @@ use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
 use crate::tree::{PageRef, Subtree, TreeRef};
 
 /// A key of the catalog, and its new value unless it is deleted.
-pub(super) type CatalogChange = (Vec<u8>, Option<Vec<u8>>);
+pub(in crate::store) type CatalogChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// The catalog's changes, sorted by key.
 struct CatalogInput<'a> {
@@ -267,7 +267,7 @@ impl Merger {
             pages.space_mut().drop_frozen_aside();
         }
         receiver.decide_rebuild(groups, |group| self.parts.iter().any(|part| part.group == group));
-        self.list_catalog_changes(groups, receiver);
+        self.list_catalog_changes(groups, pages, receiver);
         self.merge.reset(self.catalog);
         work.run_again = true;
         true
@@ -294,11 +294,15 @@ impl Merger {
         let (first, end) = borders(state.frozen_lineage.as_deref());
         let overlay = memtable.overlay();
         let span = Span { overlay, number, reserved: rows::bounds(state.id), first, end };
+        let replica_bytes = state.tree.totals().bytes;
         let cursor = self.cursor.get_or_insert_with(|| {
             match part.cuts {
                 true if state.is_upper_half => self.merge.reset_within(state.tree, first, end),
                 true => self.merge.reset_within(state.tree, &[], end),
                 false => self.merge.reset(state.tree),
+            }
+            if !part.drop {
+                pages.begin_packing(&mut self.merge, &state.dictionaries, replica_bytes);
             }
             span.start()
         });
@@ -310,6 +314,7 @@ impl Merger {
         let step = pages.step_merge(&mut self.merge, &mut input, budget);
         self.progress.merged_entries += input.taken;
         self.read_ahead.extend(self.merge.read_ahead(&input, pages.cache()));
+        pages.packing.follow(&mut self.merge.packer, &mut state.dictionaries, replica_bytes, step);
         match step {
             MergeStep::Progress => {
                 self.progress.units_used += budget;
@@ -339,8 +344,11 @@ impl Merger {
             state.sharing = TreeSharing::Cut;
         }
         if self.has_split {
-            let left = groups.iter_mut().filter(|(_, s)| s.tree_of == Some(part.group));
-            left.for_each(|(_, state)| state.tree = tree);
+            let dictionaries = state.dictionaries.clone();
+            for (_, child) in groups.iter_mut().filter(|(_, s)| s.tree_of == Some(part.group)) {
+                // **Rule (dictionary lifetime).** The merge may have added one since the split.
+                (child.tree, child.dictionaries) = (tree, dictionaries.clone());
+            }
         }
     }
 
@@ -412,8 +420,16 @@ impl Merger {
         }
     }
 
-    fn list_catalog_changes(&mut self, groups: &Groups, receiver: &SnapshotReceiver) {
+    fn list_catalog_changes(
+        &mut self,
+        groups: &mut Groups,
+        pages: &mut PageStore,
+        receiver: &SnapshotReceiver,
+    ) {
         for part in &self.parts {
+            if part.drop {
+                groups.get_mut(part.group).dictionaries = Default::default();
+            }
             let state = groups.get(part.group);
             let key = catalog_key(state.id).to_vec();
             let rebuilt = receiver.rebuilt_slot(part.group);
@@ -423,9 +439,12 @@ impl Merger {
             });
             if entry.is_some() || state.in_catalog {
                 self.catalog_changes.push((key, entry));
+                let installed = receiver.installed_dictionaries(part.group).filter(|_| !part.drop);
+                let dictionaries = installed.unwrap_or(&state.dictionaries);
+                pages.packing.list_group(state.id, dictionaries, &mut self.catalog_changes);
             }
         }
-
+        pages.packing.list_unused(&mut self.catalog_changes);
         self.catalog_changes.sort_unstable();
     }
 

@@ -57,6 +57,7 @@ use crate::block::DiskDone;
 use crate::superblock::Superblock;
 use crate::tree::Subtree;
 use commit::{Committer, Depth};
+pub(super) use merge::CatalogChange;
 use merge::{MergeProgress, Merger};
 use pacing::Pacing;
 use reservation::Reservation;

@@ -31,7 +31,7 @@ const UNITS_PER_MICRO: usize = 10;
 const SLICES_PER_TURN_MAX: usize = 4;
 /// Least work in a turn while a merge is under way.
 const SLICE_UNITS_MIN: usize = 200;
-/// Work that one write pays for at most: a leaf read and written for each.
+/// Work that one write pays for at most, unless entries cost more, as packed ones do: a leaf read and written for each.
 const UNITS_PER_WRITE_MAX: usize = 60;
 /// First guess of the work for each entry, until the merge has shown it.
 const UNITS_PER_ENTRY_GUESS: usize = 12;
@@ -204,7 +204,8 @@ impl Pacing {
         };
         let left =
             progress.merge.frozen_entries.saturating_sub(progress.merge.merged_entries) * per_entry;
-        let per_write = (left / self.writes_left(wal, memtable)).min(UNITS_PER_WRITE_MAX);
+        let per_write =
+            (left / self.writes_left(wal, memtable)).min(per_entry.max(UNITS_PER_WRITE_MAX));
         // A turn of many writes may take a few slices' time, but not more: a merge that falls behind
         // makes writes wait, which is smoother than one long turn.
         (writes * per_write).clamp(SLICE_UNITS_MIN, SLICES_PER_TURN_MAX * slice)

@@ -28,7 +28,7 @@ use forebay_core::time::Nanos;
 use super::Tenant;
 use super::catalog::CatalogEntry;
 use super::write::A_MEMBER;
-use super::{GroupStats, Memtable, StoreStats};
+use super::{GroupStats, Memtable, ReplicaDictionaries, StoreStats};
 use crate::overlay::Overlay;
 use crate::tree::TreeRef;
 use split::Birth;
@@ -65,6 +65,8 @@ pub(super) struct GroupState {
     pub(super) payload: Vec<u8>,
     /// The state at the slot of the last finished merge.
     pub(super) tree: TreeRef,
+    /// Those that `tree` may need.
+    pub(super) dictionaries: ReplicaDictionaries,
     /// Something of it is newer than the catalog.
     pub(super) changed: bool,
     /// Dropped by the shard: no reads or writes any more. Its pages are freed by a checkpoint.
@@ -587,6 +589,7 @@ impl GroupState {
             member: None,
             payload,
             tree: TreeRef::EMPTY,
+            dictionaries: ReplicaDictionaries::default(),
             changed: false,
             dropped: false,
             drop_chosen: false,
@@ -624,6 +627,7 @@ impl GroupState {
             member,
             payload: entry.payload,
             tree: entry.tree,
+            dictionaries: ReplicaDictionaries::default(),
             changed: false,
             dropped: false,
             drop_chosen: false,

@@ -147,6 +147,10 @@ impl Groups {
         if follows {
             (child_state.tree, child_state.tree_of) = (tree, Some(tree_of));
             (child_state.sharing, child_state.is_upper_half) = (TreeSharing::Shared, true);
+            // **Rule (dictionary lifetime).**
+            if !planted::has(Bug::SplitWithoutDictionaries) {
+                child_state.dictionaries = self.get(parent).dictionaries.clone();
+            }
         }
         // The shard keeps the ids of recent writes, so the child has all that its parent has.
         child_state
@@ -181,6 +185,7 @@ impl Groups {
         let mut half = GroupState::new(child, state.payload.clone());
         (half.tree, half.tree_of) = (state.tree, Some(state.tree_of.unwrap_or(parent)));
         (half.changed, half.sharing, half.is_upper_half) = (true, TreeSharing::Shared, true);
+        half.dictionaries = state.dictionaries.clone();
         half.lineage = Some(Box::new(Lineage::of_child(id, slot, split)));
         let half = self.insert_nameless(half, Some(parent));
         self.name(child, half);

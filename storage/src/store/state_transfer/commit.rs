@@ -13,7 +13,8 @@ use super::{Install, InstallPhase, SnapshotReceiver};
 use crate::store::catalog::{CatalogEntry, CatalogMember};
 use crate::store::groups::GroupState;
 use crate::store::{
-    CatchUp, Checkpointer, GroupOrdinal, Groups, Memtable, PageStore, Repair, Reports,
+    CatchUp, Checkpointer, GroupOrdinal, Groups, Memtable, PageStore, Repair, ReplicaDictionaries,
+    Reports,
 };
 
 /// Pages adopted or freed in one turn of the checkpoint.
@@ -146,6 +147,14 @@ impl SnapshotReceiver {
         }
     }
 
+    /// The dictionaries of the group's new tree, if the checkpoint under way commits one.
+    pub(in crate::store) fn installed_dictionaries(
+        &self,
+        group: GroupOrdinal,
+    ) -> Option<&ReplicaDictionaries> {
+        self.install_of(group).filter(|_| self.commits_install(group)).map(|it| &it.dictionaries)
+    }
+
     /// The superblock is durable, and with it the install of this group.
     pub(in crate::store) fn install_durable(
         &mut self,
@@ -177,11 +186,12 @@ impl SnapshotReceiver {
         reports: &mut Reports,
     ) -> Option<(Installed, Vec<GroupOrdinal>)> {
         let install = self.install.take()?;
-        let Install { group, head, tree, lineage, children, .. } = *install;
+        let Install { group, head, tree, dictionaries, lineage, children, .. } = *install;
         groups.forget_digest(group, reports);
         let SnapshotHead { slot, origin, configuration, .. } = head;
         let state = groups.get_mut(group);
         (state.tree, state.frozen_slot, state.changed) = (tree, slot, true);
+        state.dictionaries = dictionaries;
         let member = state.member.as_deref_mut().expect("a member gets snapshots");
         let before = member.history_bytes();
         let replaced = std::mem::take(&mut member.stopped);

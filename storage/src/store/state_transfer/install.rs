@@ -108,6 +108,9 @@ pub enum InstallError {
     /// The member had items below its partition's first key. All its items were discarded: try again.
     #[error("this replica had items outside its partition")]
     ForeignItems,
+    /// The member had packed items that cannot be decoded. All its items were discarded: try again.
+    #[error("this replica had packed items that cannot be decoded")]
+    Undecodable,
     /// Free space on the disk; then it is tried again.
     #[error("the disk is full")]
     DiskFull,
@@ -221,11 +224,14 @@ impl SnapshotReceiver {
         self.end_rebuild(groups);
         self.failed = None;
         self.wants_space = false;
+        let (mut merge, dictionaries) = (Merge::borrowing(), Default::default());
+        pages.begin_packing(&mut merge, &dictionaries, head.bytes);
         self.install = Some(Box::new(Install {
             group,
             head,
             stage: InstallPhase::Loading,
-            merge: Merge::borrowing(),
+            merge,
+            dictionaries,
             input: Vec::new(),
             at: 0,
             last_key: Vec::new(),
@@ -364,7 +370,8 @@ impl SnapshotReceiver {
         if self.install_of(group).is_some_and(durable) {
             let install = self.install.take().expect("just looked");
             // What the checkpoint has is what the drop will free.
-            groups.get_mut(group).tree = install.tree;
+            let state = groups.get_mut(group);
+            (state.tree, state.dictionaries) = (install.tree, install.dictionaries);
         }
     }
 
@@ -446,6 +453,8 @@ impl SnapshotReceiver {
         let complete = install.complete;
         let mut input = LoadInput { bytes: &install.input, at: &mut install.at, complete };
         let step = pages.step_merge(&mut install.merge, &mut input, budget.max(1));
+        let packer = &mut install.merge.packer;
+        pages.packing.follow(packer, &mut install.dictionaries, install.head.bytes, step);
         match step {
             MergeStep::Progress => work.run_again |= complete || install.at < install.input.len(),
             // Writes that make room are on their way, or start in this turn.

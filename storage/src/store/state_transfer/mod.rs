@@ -61,7 +61,7 @@ use forebay_core::message::peer::SnapshotHead;
 use forebay_core::split::Lineage;
 
 use super::catalog::CatalogMember;
-use super::{GroupOrdinal, Groups, StoreStats};
+use super::{GroupOrdinal, Groups, ReplicaDictionaries, StoreStats};
 use crate::tree::merge::Merge;
 use crate::tree::{Subtree, TreeRef};
 use rebuild::Rebuild;
@@ -97,6 +97,8 @@ struct Install {
     items: u64,
     bytes: u64,
     tree: TreeRef,
+    /// A snapshot has plain items. The new tree packs them with dictionaries of its own.
+    dictionaries: ReplicaDictionaries,
     pages: Vec<(u64, u16)>,
     /// Of the tree that it replaces.
     old_pages: Vec<(u64, u16)>,

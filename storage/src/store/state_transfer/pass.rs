@@ -238,12 +238,12 @@ impl Pass {
         let range_bytes = (response_bytes_max(items.cache()) / RANGES_PER_RESPONSE) as u64;
         let corrupt = items.member().damaged_pages.clone();
         let scan = Scan::new(position, None);
-        let end = scan.run(items, |cache, key, value, digest| {
+        let end = scan.run(items, |pages, key, value, digest| {
             if *reads_extents && let Value::Overflow(extent) = value {
                 match corrupt.contains(&extent.page.id) {
                     // No digest of a source is equal then.
                     true => range.digest += digest,
-                    false => _ = walk::overflow(cache, &extent).ok_or(extent.page)?,
+                    false => _ = walk::overflow(pages.cache(), &extent).ok_or(extent.page)?,
                 }
             }
             range.digest += digest;

@@ -20,7 +20,7 @@ use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::store::items::GroupItems;
 use crate::store::{GroupOrdinal, Store, Visit};
-use crate::tree::{PageRef, Value, walk};
+use crate::tree::{PageRef, Value};
 
 /// A response takes at most this part of the page cache, so that its pages stay there until they are gathered.
 const CACHE_PART: usize = 16;
@@ -205,11 +205,9 @@ impl RangeReader {
         }
         let last = ranges[*index].0.as_deref();
         if self.equal & 1 << *index == 0 {
-            let end = Scan::new(position, last).run(items, |cache, key, value, _| {
-                let item = match value {
-                    Value::Inline(item) => item,
-                    Value::Overflow(extent) => walk::overflow(cache, &extent).ok_or(extent.page)?,
-                };
+            let mut buffer = Vec::new();
+            let end = Scan::new(position, last).run(items, |pages, key, value, _| {
+                let item = pages.item(key, value, &mut buffer)?;
                 push_entry(key, item, entries);
                 key.clone_into(position);
                 let visit = slice.spend(item.len());

@@ -22,6 +22,8 @@
 //! **Corrupt pages.** A merge into a log replica's tree leaves out a page that cannot be read, and the pass fetches
 //! its keys again. A pass that meets such a page deletes a key in it, which leads the next merge there.
 //!
+//! **Lost dictionaries.** A member whose packed items cannot be decoded discards its items first.
+//!
 //! **Digests that keep differing.** A second failed verification in a row means a difference that no pass sees. The
 //! member then discards its items, and the next rebuild is a full copy.
 //!
@@ -389,8 +391,15 @@ impl SnapshotReceiver {
         if disk.is_closing() {
             return self.end_rebuild(groups);
         }
-        let Some(rebuild) = self.rebuild.as_deref() else { return };
+        let Some(rebuild) = self.rebuild.as_deref_mut() else { return };
         let group = rebuild.group;
+        // **Rule (packed corruption).**
+        if groups.get(group).dictionaries.is_corrupt
+            && matches!(rebuild.stage, Stage::Copying | Stage::Verifying { .. })
+            && !planted::has(Bug::KeepUndecodableItems)
+        {
+            rebuild.stage = Stage::Discarding(InstallError::Undecodable);
+        }
         match rebuild.stage {
             Stage::Copying => {
                 self.copy_slice(now, work, groups, wal, memtable, pages, checkpointer, disk)
@@ -403,7 +412,9 @@ impl SnapshotReceiver {
             }
             Stage::Discarding(error) if checkpointer.is_idle() && !groups.is_splitting(group) => {
                 memtable.drop_entries(group, groups);
-                let tree = std::mem::take(&mut groups.get_mut(group).tree);
+                let state = groups.get_mut(group);
+                let tree = std::mem::take(&mut state.tree);
+                state.dictionaries = Default::default();
                 self.free_with_next_checkpoint(group, tree, None, groups, checkpointer);
                 self.fail_rebuild(error, groups);
             }

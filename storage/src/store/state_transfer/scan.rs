@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use forebay_core::digest::Digest;
 
-use crate::cache::PageCache;
+use crate::store::PageStore;
 use crate::store::items::GroupItems;
 use crate::store::read::just_after;
 use crate::store::{RangeEnd, Visit};
@@ -79,7 +79,7 @@ impl Scan {
     pub(super) fn run(
         self,
         items: &mut GroupItems<'_>,
-        mut visit: impl FnMut(&PageCache, &[u8], Value<'_>, Digest) -> Result<Visit, PageRef>,
+        mut visit: impl FnMut(&PageStore, &[u8], Value<'_>, Digest) -> Result<Visit, PageRef>,
     ) -> ScanEnd {
         for (first, end) in items.spans() {
             let upper = [end, self.upper.clone()].into_iter().flatten().min();
@@ -95,7 +95,7 @@ impl Scan {
     fn run_span(
         self,
         items: &mut GroupItems<'_>,
-        mut visit: impl FnMut(&PageCache, &[u8], Value<'_>, Digest) -> Result<Visit, PageRef>,
+        mut visit: impl FnMut(&PageStore, &[u8], Value<'_>, Digest) -> Result<Visit, PageRef>,
     ) -> ScanEnd {
         let Scan { lower, upper } = self;
         if upper.as_ref().is_some_and(|upper| *upper <= lower) {
@@ -107,9 +107,9 @@ impl Scan {
         let walked = items.walk(bounds, &mut cursor, |key, value, digest| {
             let digest = match (digest, value) {
                 (None, Value::Inline(item)) => Digest::of(key, item),
-                _ => digest.expect("a leaf has the digests of its extents"),
+                _ => digest.expect("a leaf has the digests of its extents and packed items"),
             };
-            visit(items.cache(), key, value, digest)
+            visit(items.pages(), key, value, digest)
         });
         match walked {
             Ok(RangeEnd::Exhausted) => ScanEnd::Exhausted,

@@ -17,9 +17,11 @@ use forebay_core::time::Nanos;
 
 use super::digest_of;
 use crate::store::disk_queue::DiskQueue;
-use crate::store::{Checkpointer, GroupOrdinal, Groups, PageStore, StoreStats, Work};
-use crate::tree::walk::{self, Cursor, Direction, Step};
-use crate::tree::{PageRef, TreeRef, Value};
+use crate::store::{
+    Checkpointer, GroupOrdinal, Groups, PageStore, ReplicaDictionaries, StoreStats, Work,
+};
+use crate::tree::walk::{Cursor, Direction, Step};
+use crate::tree::{PageRef, TreeRef};
 
 /// Pins at a time: each keeps pages from reuse.
 const PINS_MAX: usize = 4;
@@ -88,6 +90,8 @@ struct Pin {
     group: GroupOrdinal,
     checkpoint: u64,
     tree: TreeRef,
+    /// They must outlive an install that replaces the tree.
+    _dictionaries: ReplicaDictionaries,
     read_at: Nanos,
     building: Option<Building>,
 }
@@ -153,7 +157,8 @@ impl SnapshotSender {
         pages.space_mut().hold(checkpoint);
         self.pins_issued += 1;
         let id = SnapshotPin(self.pins_issued);
-        let pin = Pin { id, group, checkpoint, tree, read_at: now, building: None };
+        let _dictionaries = state.dictionaries.clone();
+        let pin = Pin { id, group, checkpoint, tree, _dictionaries, read_at: now, building: None };
         self.pins.push(pin);
         Ok((id, head))
     }
@@ -249,7 +254,7 @@ impl SnapshotSender {
         if building.done.is_some() {
             return Ok(false);
         }
-        let begin = building.entries.len();
+        let (begin, mut buffer) = (building.entries.len(), Vec::new());
         for _ in 0..SLICE_ENTRIES {
             if building.entries.len() >= PART_BYTES {
                 building.done = Some(false);
@@ -269,18 +274,15 @@ impl SnapshotSender {
                 }
                 Step::Entry { key, value, .. } => (key, value),
             };
-            match value {
-                Value::Inline(item) => push_entry(key, item, &mut building.entries),
-                Value::Overflow(extent) => match walk::overflow(pages.cache(), &extent) {
-                    Some(item) => push_entry(key, item, &mut building.entries),
-                    None => {
-                        // The cursor is past the key: it comes back to it.
-                        let key = key.to_vec();
-                        building.cursor.read_ahead(pages.cache(), READ_AHEAD_PAGES, ahead);
-                        building.cursor.set(&key, None, Direction::Forward);
-                        return Err(extent.page);
-                    }
-                },
+            match pages.item(key, value, &mut buffer) {
+                Ok(item) => push_entry(key, item, &mut building.entries),
+                Err(page) => {
+                    // The cursor is past the key: it comes back to it.
+                    let key = key.to_vec();
+                    building.cursor.read_ahead(pages.cache(), READ_AHEAD_PAGES, ahead);
+                    building.cursor.set(&key, None, Direction::Forward);
+                    return Err(page);
+                }
             }
         }
         Ok(false)

@@ -69,7 +69,7 @@ impl Table {
         loop {
             let store = &mut self.rig.store;
             let page = match request {
-                Request::Get if let Read::Wait(page) = store.get(group, &key) => page,
+                Request::Get if let Some(page) = store.page_to_fetch(group, &key) => page,
                 Request::Put
                     if let Current::Wait(page) = store.current(group, &key, &mut Vec::new()) =>
                 {

@@ -422,3 +422,28 @@ fn a_superblock_from_a_volatile_cache_stays_once_it_was_built_upon() {
 forebay_core::catches! {
     SkipPageFlush => puts_overwrites_and_deletes_survive_every_crash_state_whole_or_not_at_all,
 }
+
+#[test]
+fn checkpoints_that_add_and_remove_dictionaries_survive_every_crash_state() {
+    packed::run(|| {
+        let mut watch = Watch::new(1, or_soak(8, 70));
+        let mut dictionaries = 0;
+        for round in 0..4 {
+            let group = watch.rig.create();
+            for number in 0..24 {
+                watch.put(group, &key(3 * number + 2), [900, 300, 1_500, 900, 5_000][number % 5]);
+            }
+            watch.settle();
+            watch.checkpoint();
+            let state = watch.rig.store.groups.get(watch.rig.ordinal(group));
+            dictionaries += state.dictionaries.iter().count();
+            if round % 2 == 0 {
+                watch.rig.drop_group(group);
+                watch.settle();
+                watch.checkpoint();
+            }
+        }
+        watch.report("dictionaries");
+        assert!(dictionaries >= 3, "{dictionaries}");
+    });
+}

@@ -134,10 +134,12 @@ fn cold() -> (Rig, u64) {
 fn a_failed_page_read_fails_that_read_and_no_later_one() {
     let (mut rig, group) = cold();
     let ordinal = rig.ordinal(group);
-    let Read::Wait(page) = rig.store.get(ordinal, &key(4)) else { panic!("the cache is cold") };
+    let Read::Wait(page) = rig.store.get(ordinal, &key(4), &mut Vec::new()) else {
+        panic!("the cache is cold")
+    };
     rig.disk.inject(ShardFile::Pages, Fault::Read(EIO));
     load(&mut rig.store, &mut rig.disk, page, rig.now);
-    assert!(matches!(rig.store.get(ordinal, &key(4)), Read::Damaged));
+    assert!(matches!(rig.store.get(ordinal, &key(4), &mut Vec::new()), Read::Damaged));
     let mut copy = Vec::new();
     assert_eq!(rig.store.current(ordinal, &key(4), &mut copy), Current::Damaged);
     let all = (Bound::Unbounded, Bound::Unbounded);
@@ -148,7 +150,7 @@ fn a_failed_page_read_fails_that_read_and_no_later_one() {
     // Writes go on, and so do reads of what is in memory.
     rig.put(group, &key(1), 50).expect("room");
     rig.settle();
-    assert!(matches!(rig.store.get(ordinal, &key(1)), Read::Item(_)));
+    assert!(matches!(rig.store.get(ordinal, &key(1), &mut Vec::new()), Read::Item(_)));
     // Later the device answers again.
     rig.now.0 += Nanos::PER_SECOND;
     rig.turn();
@@ -177,7 +179,7 @@ fn a_page_that_stays_damaged_stops_the_checkpoint_but_not_the_reads_of_others() 
     // Damage the leaf of one key.
     let ordinal = rig.ordinal(group);
     let damaged = loop {
-        match rig.store.get(ordinal, &key(4)) {
+        match rig.store.get(ordinal, &key(4), &mut Vec::new()) {
             Read::Wait(page) if page.level == 0 => break page,
             Read::Wait(page) => load(&mut rig.store, &mut rig.disk, page, rig.now),
             other => panic!("{other:?}"),
@@ -197,7 +199,7 @@ fn a_page_that_stays_damaged_stops_the_checkpoint_but_not_the_reads_of_others() 
     let mut right = 0;
     for number in 0..40 {
         loop {
-            match rig.store.get(ordinal, &key(number)) {
+            match rig.store.get(ordinal, &key(number), &mut Vec::new()) {
                 Read::Wait(page) => load(&mut rig.store, &mut rig.disk, page, rig.now),
                 Read::Item(item) => {
                     assert_eq!(item, rig.model.chosen[&group][&key(number)]);

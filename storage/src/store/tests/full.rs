@@ -659,3 +659,9 @@ fn memory_for_recovery_is_there_even_if_both_superblocks_worth_of_log_is_replaye
         rig.reopen();
     }
 }
+
+packed::with_packing! {
+    a_full_disk_refuses_puts_by_name_and_deletes_make_room,
+    a_full_disk_loses_nothing_in_a_crash_and_goes_on_when_space_returns,
+    on_a_full_disk_in_pieces_checkpoints_end_and_deletes_make_room_for_large_values,
+}

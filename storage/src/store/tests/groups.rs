@@ -159,7 +159,7 @@ fn a_dropped_group_stays_dropped_and_its_ordinal_serves_another() {
             }
             // Whatever had the ordinal before, the new group is empty.
             let ordinal = rig.ordinal(last);
-            assert!(matches!(rig.store.get(ordinal, &key(1)), Read::Absent));
+            assert!(matches!(rig.store.get(ordinal, &key(1), &mut Vec::new()), Read::Absent));
         }
         rig.settle();
         rig.checkpoint_if_changed();

@@ -27,6 +27,7 @@ mod marks;
 mod member;
 mod model;
 mod pacing;
+mod packed;
 mod parts;
 mod patches;
 mod rebuild;
@@ -104,7 +105,11 @@ fn buffers(config: &StoreConfig) -> Vec<BlockBuf> {
 }
 
 fn open_on(config: &StoreConfig, disk: &mut SimDisk, now: Nanos) -> Result<Opened, OpenError> {
-    let mut opened = open(*config, NODE, buffers(config), disk, now, 1, &mut |_| {})?;
+    let config = StoreConfig { pack_from_bytes: Some(12 << 10), ..*config };
+    let mut opened = open(config, NODE, buffers(&config), disk, now, 1, &mut |_| {})?;
+    if packed::is_on() {
+        opened.store.pages.allow_version_5();
+    }
     sole::resume(&mut opened.store);
     Ok(opened)
 }
@@ -131,6 +136,9 @@ fn item(number: u64, bytes: usize) -> Vec<u8> {
         item.extend_from_slice(&random.bits().to_le_bytes());
     }
     item.truncate(bytes);
+    if packed::is_on() {
+        packed::add_words(number, &mut item);
+    }
     item
 }
 
@@ -295,6 +303,7 @@ fn contents(store: &mut Store, disk: &mut SimDisk, now: Nanos) -> Result<Content
         }
         contents.insert(id, items);
     }
+    packed::count_items(store.pages.dictionaries().decoded());
     Ok(contents)
 }
 

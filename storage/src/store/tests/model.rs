@@ -29,7 +29,7 @@ fn groups(rig: &Rig) -> Vec<u64> {
 
 fn check_get(rig: &mut Rig, group: u64, key: &[u8]) {
     loop {
-        let page = match rig.store.get(rig.ordinal(group), key) {
+        let page = match rig.store.get(rig.ordinal(group), key, &mut Vec::new()) {
             Read::Wait(page) => page,
             Read::Damaged => panic!("nothing is damaged"),
             found => {
@@ -293,4 +293,9 @@ fn kills_and_power_cuts_in_short_lives_lose_nothing_acknowledged() {
 forebay_core::catches! {
     IgnoreInFlight => a_store_does_what_a_map_does_and_is_the_same_after_a_clean_restart,
     MissFrozen => a_store_does_what_a_map_does_and_is_the_same_after_a_clean_restart,
+}
+
+packed::with_packing! {
+    a_store_does_what_a_map_does_and_is_the_same_after_a_clean_restart,
+    a_power_cut_loses_nothing_acknowledged,
 }

@@ -282,7 +282,7 @@ fn corrupt_pages_of_any_level_are_replaced() {
         pair.rebuild(|_| {});
         let Watch { rig: Rig { store, disk, .. }, group, .. } = &mut pair.receiver;
         let tree = store.groups.get(*group).tree;
-        let report = verify(ShardId(3), &tree, &mut |page| space::read(disk, page), &mut |_| {});
+        let report = packed::report(store, disk, *group);
         assert_eq!((report.damages, report.totals), (vec![], tree.totals()), "seed {seed}");
         let stats = store.stats();
         assert_eq!((stats.damaged_pages, stats.members_damaged), (stats.repaired_pages, 0));
@@ -353,5 +353,32 @@ fn a_response_that_does_not_fit_the_request_changes_nothing() {
 forebay_core::catches! {
     OverwriteNewer => a_rebuild_arrives_at_the_sources_items_whatever_differs,
     RestoreTrimmed => a_rebuild_restores_no_row_that_is_trimmed_meanwhile,
+    KeepUndecodableItems => a_replica_that_has_lost_a_dictionary_is_rebuilt_from_nothing,
     KeepDeleted => a_rebuild_arrives_at_the_sources_items_whatever_differs,
+}
+
+#[test]
+fn a_replica_that_has_lost_a_dictionary_is_rebuilt_from_nothing() {
+    packed::run(|| {
+        let mut pair = Pair::new(tiny(), 1, 400, 40);
+        let Watch { rig, group, .. } = &mut pair.receiver;
+        packed::corrupt_dictionary(rig, *group, &[0, 1]);
+        rig.cold_start();
+        rig.turn();
+        let mut damaged = Vec::new();
+        rig.store.repair.take_damaged(&mut damaged);
+        assert_eq!(damaged, [*group]);
+        assert!(rig.store.demote(*group));
+        assert_eq!(pair.attempt(|_| {}), Err(InstallError::Undecodable));
+        assert_eq!(pair.attempt(|_| {}), Ok(()));
+        let Watch { rig, group, .. } = &mut pair.receiver;
+        rig.cold_start();
+        rig.turn();
+        assert!(!rig.store.groups.is_state_damaged(*group));
+    });
+}
+
+packed::with_packing! {
+    a_rebuild_arrives_at_the_sources_items_whatever_differs,
+    corrupt_pages_of_any_level_are_replaced,
 }

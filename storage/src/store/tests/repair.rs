@@ -101,7 +101,7 @@ impl Three {
 impl super::three::Node {
     /// Whether the key could be read; if not, the page that lacks is asked for.
     fn read(&mut self, key: &[u8]) -> bool {
-        let page = match self.store.get(self.group, key) {
+        let page = match self.store.get(self.group, key, &mut Vec::new()) {
             Read::Item(_) | Read::Absent => return true,
             Read::Damaged => return false,
             Read::Wait(page) => page,

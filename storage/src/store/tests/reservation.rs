@@ -158,3 +158,7 @@ fn deletes_begin_a_checkpoint_as_soon_as_the_puts_of_their_items_would() {
         assert_eq!(rig.store.checkpointer.number() > before, is_due);
     }
 }
+
+packed::with_packing! {
+    what_was_admitted_on_a_full_disk_is_merged_after_a_crash_at_any_moment,
+}

@@ -402,3 +402,29 @@ fn a_split_that_cannot_be_read_is_known_by_the_childs_birth() {
     eprintln!("{damaged} damaged, {known} children known, {missing} writes missing");
     assert!(damaged > 10 && known > 10 && missing > 0);
 }
+
+#[test]
+fn a_salvage_counts_the_items_of_a_lost_dictionary_and_keeps_the_others() {
+    packed::run(|| {
+        let (mut rig, [group, other]) = packed::two_groups();
+        rig.close();
+        let ordinal = rig.ordinal(group);
+        packed::corrupt_dictionary(&mut rig, ordinal, &[0, 1]);
+        let mut disk = copy(&rig.disk);
+        let salvage = read(&rig.config, &mut disk);
+        let lost = Vec::from_iter(salvage.groups().map(|it| it.damaged_items as usize));
+        assert!(lost[0] > 0 && lost[1] == 0, "{lost:?}");
+        salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
+        let mut store = open_new(&rig.config, &mut disk);
+        let (found, all) = (contents(&mut store, &mut disk, NOW).unwrap(), &rig.model.chosen);
+        assert!(found[&other] == all[&other]);
+        assert_eq!(found[&group].len(), all[&group].len() - lost[0]);
+        assert!(found[&group].iter().all(|(key, item)| all[&group].get(key) == Some(item)));
+        space::assert_no_leak(&store, &mut disk);
+    });
+}
+
+packed::with_packing! {
+    the_last_of_three_keeps_all_that_it_accepted_and_becomes_the_only_member,
+    a_group_that_was_divided_gives_back_both_halves,
+}

@@ -190,3 +190,7 @@ fn a_damaged_page_that_nobody_reads_is_made_good_by_another_member() {
     }
     notice::printed_again();
 }
+
+packed::with_packing! {
+    nothing_is_taken_for_damage_that_is_only_written_anew,
+}

@@ -119,3 +119,7 @@ forebay_core::catches! {
     MoveOlderItem => moves_change_no_item_and_no_digest_beside_writes_and_crashes,
     MoveNoPages => ten_minutes_after_most_items_are_deleted_the_file_takes_a_quarter,
 }
+
+packed::with_packing! {
+    moves_change_no_item_and_no_digest_beside_writes_and_crashes,
+}

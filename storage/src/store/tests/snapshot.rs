@@ -575,3 +575,8 @@ fn a_snapshot_for_which_the_disk_was_full_is_taken_when_there_is_room_again() {
     assert!((0..5).any(|_| install(&mut watch).is_none()), "there is room");
     assert_eq!(watch.rig.store.take_installed().expect("it is durable").slot, Slot(9));
 }
+
+packed::with_packing! {
+    members_left_behind_get_snapshots_whatever_crashes,
+    a_pinned_snapshot_is_the_state_at_its_slot_however_much_is_written_meanwhile,
+}

@@ -47,9 +47,14 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
         assert!(space.is_live(block, 1) && blocks.insert(block), "block {block} is freed twice");
     }
     for tree in trees {
-        let report = verify::verify_subtree(
+        // A group needs only the dictionaries that it lists, and a dropped tree none.
+        let owners = store.groups.iter().filter(|(_, it)| it.tree.root == Some(tree.root));
+        let owner = owners.map(|(_, it)| it).find(|it| !it.dropped);
+        let dictionaries = owner.iter().flat_map(|it| it.dictionaries.iter().cloned()).collect();
+        let mut report = verify::verify_subtree(
             ShardId(3),
             Some(tree.clone()),
+            &dictionaries,
             &mut |page| read(disk, page),
             &mut |page| {
                 assert!(space.is_live(page.id, page.blocks), "{page:?} is marked free");
@@ -58,6 +63,10 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
                 }
             },
         );
+        if owner.is_none() {
+            report.damages.retain(|it| !matches!(it, verify::Damage::Undecodable { .. }));
+        }
+        packed::count_items(report.packed_items);
         assert_eq!(report.damages, []);
         assert_eq!(report.totals, tree.root.totals);
     }

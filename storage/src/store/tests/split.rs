@@ -271,5 +271,15 @@ fn what_was_never_chosen_of_the_parent_is_not_in_flight_in_the_child() {
 
 forebay_core::catches! {
     PassWithoutChild => who_was_away_gets_a_snapshot_and_makes_the_children_that_it_missed,
+    SplitWithoutDictionaries => both_halves_keep_their_packed_items,
     DropHalf => a_divided_state_is_dropped_when_a_checkpoint_has_both_halves,
+}
+
+packed::with_packing! {
+    both_halves_are_there_once_whatever_crashes,
+    who_was_away_gets_a_snapshot_and_makes_the_children_that_it_missed,
+}
+
+fn both_halves_keep_their_packed_items() {
+    packed::run(both_halves_are_there_once_whatever_crashes);
 }

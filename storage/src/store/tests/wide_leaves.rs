@@ -153,3 +153,7 @@ fn a_disk_that_stays_full_merges_every_write_and_can_be_emptied() {
         assert!(rig.reopen().model.chosen[&group].is_empty());
     }
 }
+
+packed::with_packing! {
+    a_disk_that_stays_full_merges_every_write_and_can_be_emptied,
+}

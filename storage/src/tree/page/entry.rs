@@ -4,7 +4,7 @@
 //!
 //! | form | page | fixed part | after the key |
 //! |---|---|---|---|
-//! | 0 | leaf | digest u128, item length u32 (bit 31: overflow) | the item; or extent id u64, crc u32, blocks u16, zero u16 |
+//! | 0 | leaf | digest u128, item length u32 (bit 31: overflow; bit 30, from version 5 on: [packed](crate::tree::pack)) | the item, or its packed body; or extent id u64, crc u32, blocks u16, zero u16 |
 //! | 1 | leaf | nothing | the item, up to the next entry |
 //! | 2, 3 | leaf | one or two spans: offset in the item u16, length u16 | the item, up to the next entry |
 //! | 0 | interior | id u48, wide leaves u16, items u64, bytes u64, digest u128, crc u32, blocks u16, level u8, zero u8 | at level 2, from version 3 on: a [patch](super::patch) |
@@ -90,7 +90,7 @@ pub(crate) fn find_spans(key: &[u8], item: &[u8]) -> (Form, [u8; 2 * SPAN_BYTES]
 }
 
 /// Where `value` first occurs. Trying a few candidates costs less than preparing a search with a linear worst case.
-fn offset_of(value: &[u8], item: &[u8]) -> Option<usize> {
+pub(crate) fn offset_of(value: &[u8], item: &[u8]) -> Option<usize> {
     let Some(last) = value.last() else { return Some(0) };
     let mut starts = memchr::memchr_iter(*last, item.get(value.len() - 1..)?);
     let found = starts.by_ref().take(CANDIDATES_MAX).find(|at| item[*at..].starts_with(value));

@@ -6,13 +6,13 @@ use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 
 use super::entry::{Form, checked_child, spanned};
 use super::{
-    BLOCKS, COUNT, CRC, HEADER_BYTES, ID, KIND, LEVEL, MAGIC, MAGIC_AT, OVERFLOW_BIT,
-    OVERFLOW_REF_BYTES, PAGE_BLOCKS_MAX, PAGE_ID_END, PAGE_ID_FIRST, PREFIX, PageKind, PageVersion,
-    RESERVED, SHARD, SLOT_BYTES, USED, VERSION, VERSION_AT, hint_of, overflow_blocks, patch,
-    u16_at, u32_at, u64_at,
+    BLOCKS, COUNT, CRC, HEADER_BYTES, ID, KIND, LENGTH_MASK, LEVEL, MAGIC, MAGIC_AT, OVERFLOW_BIT,
+    OVERFLOW_REF_BYTES, PACKED_BIT, PAGE_BLOCKS_MAX, PAGE_ID_END, PAGE_ID_FIRST, PREFIX, PageKind,
+    PageVersion, RESERVED, SHARD, SLOT_BYTES, USED, VERSION, VERSION_AT, hint_of, overflow_blocks,
+    patch, u16_at, u32_at, u64_at,
 };
 use crate::block::BLOCK_BYTES;
-use crate::tree::{LEVEL_OVERFLOW, LEVELS_MAX, PageRef};
+use crate::tree::{LEVEL_OVERFLOW, LEVELS_MAX, PageRef, pack};
 
 /// Why bytes are not the page that a reference names. Each is damage: repair from a peer, and
 /// suspect the device (or, for a wrong place, its firmware).
@@ -153,7 +153,9 @@ fn validate_entries(
             check(tail.is_empty() || child.page.level > 0 || form == Form::Short, tail_at)?;
             check(patch::is_valid(tail, child.page.level, PageVersion::of(bytes)), tail_at)?;
         } else if form == Form::Full {
-            check(is_item_of(u32_at(fixed, 16), tail), at + 16)?;
+            let length = u32_at(fixed, 16);
+            check(length & PACKED_BIT == 0 || PageVersion::of(bytes) >= PageVersion::V5, at + 16)?;
+            check(is_item_of(length, tail), at + 16)?;
         } else if form.has_spans() {
             check(key_bytes == KEY_HEADER_BYTES.saturating_sub(prefix_bytes), slot + 6)?;
             [suffix[1], suffix[2]] =
@@ -175,14 +177,19 @@ fn validate_entries(
 
 /// Whether `tail` is the item, or the reference to it, that a full entry's `length` announces.
 fn is_item_of(length: u32, tail: &[u8]) -> bool {
-    let item_bytes = (length & !OVERFLOW_BIT) as usize;
-    if length & OVERFLOW_BIT == 0 {
-        return item_bytes == tail.len();
+    let (item_bytes, is_packed) = ((length & LENGTH_MASK) as usize, length & PACKED_BIT != 0);
+    if is_packed && !(pack::ITEM_BYTES_MIN..=pack::ITEM_BYTES_MAX).contains(&item_bytes) {
+        return false;
     }
+    if length & OVERFLOW_BIT == 0 {
+        return if is_packed { tail.len() >= pack::HEAD_BYTES } else { item_bytes == tail.len() };
+    }
+    let blocks_max = overflow_blocks(item_bytes);
+    let blocks = if is_packed { 1 } else { blocks_max }..=blocks_max;
     tail.len() == OVERFLOW_REF_BYTES
         && item_bytes <= ENCODED_ITEM_BYTES_MAX
         && (PAGE_ID_FIRST..PAGE_ID_END).contains(&u64_at(tail, 0))
-        && usize::from(u16_at(tail, 12)) == overflow_blocks(item_bytes)
+        && blocks.contains(&u16_at(tail, 12).into())
         && u16_at(tail, 14) == 0
 }
 

@@ -12,10 +12,11 @@ use super::dead::Dead;
 use super::entry::{self, Form};
 use super::patch::{self, Found, Kind};
 use super::{
-    BIRTH, COUNT, HEADER_BYTES, LEVEL, OVERFLOW_BIT, PREFIX, SLOT_BYTES, USED, hint_of, put,
-    u16_at, u32_at, u64_at, u128_at,
+    BIRTH, COUNT, HEADER_BYTES, LENGTH_MASK, LEVEL, OVERFLOW_BIT, PACKED_BIT, PREFIX, SLOT_BYTES,
+    USED, hint_of, put, u16_at, u32_at, u64_at, u128_at,
 };
 use crate::block::BLOCK_BYTES;
+use crate::tree::pack::Packed;
 use crate::tree::{ChildRef, LEVEL_OVERFLOW, OverflowRef, PageRef, Subtree, Totals, Value};
 
 /// Orders the concatenation of `parts` against `key`.
@@ -92,7 +93,7 @@ impl<'a> PageView<'a> {
         let mut dead = (0..self.slots.len()).filter(|slot| live.next_if_eq(slot).is_none());
         // Each reference to an extent is its only one.
         dead.try_fold(Dead::default(), |dead, slot| {
-            dead.with(slot).filter(|_| matches!(stored.value(slot), Value::Inline(_)))
+            dead.with(slot).filter(|_| stored.value(slot).extent().is_none())
         })
     }
 
@@ -110,7 +111,7 @@ impl<'a> PageView<'a> {
             self.key_into(i, &mut key);
             self.search(&key) == Ok(i)
         };
-        let has_extent = |slot| matches!(self.as_stored().value(slot), Value::Overflow(_));
+        let has_extent = |slot| self.as_stored().value(slot).extent().is_some();
         patch::edits(self.patch).all(|edit| edit.next_index() <= self.slots.len())
             && self.dead.end() <= self.slots.len()
             && !self.dead.slots().any(has_extent)
@@ -170,6 +171,14 @@ impl<'a> PageView<'a> {
     #[must_use]
     pub fn used_bytes(&self) -> u32 {
         u32_at(self.bytes, USED)
+    }
+
+    /// Bytes in use, without those of a leaf's dead entries.
+    #[must_use]
+    pub fn live_bytes(&self) -> u32 {
+        let parts = self.dead.slots().flat_map(|slot| self.stored_entry(slot).1);
+        let dead = parts.map(<[u8]>::len).sum::<usize>() + self.dead.count() * SLOT_BYTES;
+        self.used_bytes() - dead as u32
     }
 
     /// The page's length.
@@ -423,8 +432,12 @@ impl<'a> PageView<'a> {
         debug_assert!(self.level() == 0);
         let (form, [fixed, _, bytes]) = self.entry(i);
         let length = if form == Form::Full { u32_at(fixed, 16) } else { 0 };
-        if length & OVERFLOW_BIT == 0 {
+        if length <= LENGTH_MASK {
             return Value::Inline(bytes);
+        }
+        if length & OVERFLOW_BIT == 0 {
+            let fixed = fixed.try_into().expect("a full entry");
+            return Value::Packed(Packed { fixed, body: bytes });
         }
         Value::Overflow(OverflowRef {
             page: PageRef {
@@ -433,7 +446,8 @@ impl<'a> PageView<'a> {
                 blocks: u16_at(bytes, 12),
                 level: LEVEL_OVERFLOW,
             },
-            item_bytes: length & !OVERFLOW_BIT,
+            item_bytes: length & LENGTH_MASK,
+            is_packed: length & PACKED_BIT != 0,
         })
     }
 

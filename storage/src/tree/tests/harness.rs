@@ -14,8 +14,9 @@ use crate::sim_disk::{SimDisk, SimRandom};
 use crate::space::{REGION_BLOCKS, SpaceMap, SpaceRoot, slot_block};
 use crate::superblock::{Chosen, LogGeometry, Superblock, choose};
 use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
+use crate::tree::pack::{Dictionaries, Stored};
 use crate::tree::page::PageVersion;
-use crate::tree::verify::{Report, verify};
+use crate::tree::verify::{Report, verify_subtree};
 use crate::tree::walk::{Cursor, Direction, Lookup, Step, lookup, lookup_together, overflow};
 use crate::tree::{PageRef, Totals, TreeRef, Value};
 
@@ -76,6 +77,8 @@ pub(super) struct Store {
     pub(super) tree: TreeRef,
     pub(super) random: SimRandom,
     pub(super) merge: Merge,
+    /// Merges pack with the one of the highest number.
+    pub(super) dictionaries: Dictionaries,
     next_op: u64,
     cache_bytes: usize,
 }
@@ -97,6 +100,7 @@ impl Store {
             tree: TreeRef::EMPTY,
             random: SimRandom::new(seed),
             merge: Merge::new(TreeRef::EMPTY),
+            dictionaries: Dictionaries::default(),
             next_op: 0,
             cache_bytes,
         };
@@ -125,6 +129,7 @@ impl Store {
             tree: chosen.superblock.catalog,
             random: SimRandom::new(seed),
             merge: Merge::new(TreeRef::EMPTY),
+            dictionaries: Dictionaries::default(),
             next_op: 0,
             cache_bytes,
         };
@@ -136,7 +141,7 @@ impl Store {
     pub(super) fn reopen(self) -> Store {
         let (store, chosen) = Store::open(self.disk, self.cache_bytes, self.next_op);
         assert_eq!(chosen.damage, None);
-        store
+        Store { dictionaries: self.dictionaries, ..store }
     }
 
     fn op(&mut self) -> OpId {
@@ -217,6 +222,10 @@ impl Store {
 
     fn carry_out(&mut self, batch: &Batch) -> TreeRef {
         let mut input = Input::new(batch);
+        if let Some(dictionary) = self.dictionaries.by_number.values().next_back() {
+            self.cache.raise_page_version(PageVersion::V5);
+            self.merge.packer.set_dictionary(Some(dictionary.clone()));
+        }
         loop {
             let budget = 1 + self.random.below(300);
             match self.merge.step(&mut input, &mut self.cache, &mut self.space, budget) {
@@ -282,15 +291,20 @@ impl Store {
         self.space.superblock_durable(self.space.building() - 1);
     }
 
+    fn plain(&self, key: &[u8], stored: Stored<'_>) -> Vec<u8> {
+        self.dictionaries.plain(key, stored, &mut Vec::new()).unwrap().to_vec()
+    }
+
     pub(super) fn get(&mut self, key: &[u8]) -> Option<Vec<u8>> {
         loop {
             self.check_together(key);
             match lookup(&self.cache, &self.tree, key) {
                 Lookup::Found(item) => return Some(item.to_vec()),
+                Lookup::FoundPacked(item) => return Some(self.plain(key, Stored::Packed(item))),
                 Lookup::Absent => return None,
                 Lookup::Missing(page) => self.read(&page),
                 Lookup::FoundOverflow(extent) => match overflow(&self.cache, &extent) {
-                    Some(item) => return Some(item.to_vec()),
+                    Some(item) => return Some(self.plain(key, item)),
                     None => self.read(&extent.page),
                 },
             }
@@ -334,13 +348,13 @@ impl Store {
                 Step::Entry { key, value, .. } => {
                     let key = key.to_vec();
                     let item = match value {
-                        Value::Inline(item) => item.to_vec(),
                         Value::Overflow(extent) => loop {
                             if let Some(item) = overflow(&self.cache, &extent) {
-                                break item.to_vec();
+                                break self.plain(&key, item);
                             }
                             self.read(&extent.page);
                         },
+                        value => self.plain(&key, value.stored(|_| None).unwrap()),
                     };
                     found.push((key, item));
                 }
@@ -354,9 +368,10 @@ impl Store {
         let mut blocks = HashSet::new();
         let mut twice = Vec::new();
         let disk = &mut self.disk;
-        let report = verify(
+        let report = verify_subtree(
             SHARD,
-            tree,
+            tree.subtree(),
+            &self.dictionaries,
             &mut |page| read_block(disk, page.id, usize::from(page.blocks)),
             &mut |page| {
                 for block in page.id..page.id + u64::from(page.blocks) {

@@ -8,6 +8,7 @@ mod dead_entries;
 mod halve;
 mod harness;
 mod model;
+mod packed;
 mod packing;
 mod pages;
 mod patches;

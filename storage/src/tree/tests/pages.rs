@@ -22,7 +22,7 @@ fn small_leaf() -> (Vec<u8>, ChildRef) {
     let mut builder = Builder::new(0, PageVersion::V1);
     builder.push_item([b"apple", b""], &Value::Inline(b"red"), 0x11);
     let page = PageRef { id: 0x77, crc: 0xaabb_ccdd, blocks: 2, level: LEVEL_OVERFLOW };
-    let extent = OverflowRef { page, item_bytes: 5_000 };
+    let extent = OverflowRef { page, item_bytes: 5_000, is_packed: false };
     builder.push_item([b"app", b"roach"], &Value::Overflow(extent), 0x22);
     let mut bytes = vec![0xee; BLOCK_BYTES];
     let plan = builder.plan(Fill::Even);
@@ -84,7 +84,7 @@ fn version_2_pages() -> [(Vec<u8>, ChildRef); 3] {
         builder.push_item([&key, b""], &Value::Inline(item.as_bytes()), digest);
     }
     let page = PageRef { id: 0x77, crc: 0xaabb_ccdd, blocks: 2, level: LEVEL_OVERFLOW };
-    let extent = Value::Overflow(OverflowRef { page, item_bytes: 6_000 });
+    let extent = Value::Overflow(OverflowRef { page, item_bytes: 6_000, is_packed: false });
     builder.push_item([b"hashhash\0\x05apron", b""], &extent, 0x22);
     let parent = |child: ChildRef| {
         let mut builder = Builder::new(child.page.level + 1, PageVersion::V2);

@@ -27,6 +27,7 @@ pub mod member;
 pub mod message;
 pub mod number;
 pub mod operation;
+pub mod packed;
 pub mod page;
 pub mod partiql;
 pub mod partition;
@@ -78,6 +79,7 @@ targets! {
     partition: 400_000,
     log: 200_000,
     page: 150_000,
+    packed: 10_000,
     superblock: 100_000,
     marks: 100_000,
     space: 20_000,

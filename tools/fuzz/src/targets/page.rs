@@ -130,6 +130,7 @@ fn check_walks(page: &PageRef, bytes: &[u8], view: &PageView<'_>, keys: &[Vec<u8
         }
         match view.value(i) {
             Value::Inline(item) => assert_eq!(found, Lookup::Found(item)),
+            Value::Packed(packed) => assert_eq!(found, Lookup::FoundPacked(packed)),
             Value::Overflow(extent) => assert_eq!(found, Lookup::FoundOverflow(extent)),
         }
     }

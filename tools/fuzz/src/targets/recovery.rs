@@ -83,7 +83,7 @@ fn check(mut store: Store, disk: &mut Disk, image: &Image, changed: usize) {
     for (key, expected) in &image.items {
         let mut asked = 0;
         loop {
-            match store.get(group, key) {
+            match store.get(group, key, &mut Vec::new()) {
                 Read::Item(item) if changed <= 1 => assert_eq!(Some(item), expected.as_deref()),
                 Read::Item(item) => {
                     let known = image.history.iter().any(|(of, value)| of == key && value == item);

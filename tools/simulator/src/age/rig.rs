@@ -146,6 +146,7 @@ fn open() -> (Shard, Disk) {
         merge_slice_micros: 200,
         checkpoint_rest_nanos: 0,
         marker_nanos: Nanos::PER_MILLI,
+        pack_from_bytes: None,
     };
     let opened = store::open(
         config,

@@ -104,8 +104,15 @@ fn entries(view: &PageView<'_>, out: &mut dyn Write) -> io::Result<()> {
         } else {
             match view.value(index) {
                 Value::Inline(item) => format!("{} bytes", item.len()),
+                Value::Packed(item) => format!(
+                    "{} bytes, packed to {} with dictionary {}",
+                    item.item_bytes(),
+                    item.packed_bytes(),
+                    item.dictionary()
+                ),
                 Value::Overflow(extent) => {
-                    format!("{} bytes in extent {}", extent.item_bytes, extent.page.id)
+                    let packed = if extent.is_packed { ", packed," } else { "" };
+                    format!("{} bytes{packed} in extent {}", extent.item_bytes, extent.page.id)
                 }
             }
         };

@@ -7,10 +7,12 @@ use forebay_core::paxos::MemberRole;
 use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
 use forebay_core::split::Lineage;
+use forebay_storage::store::StoredDictionaries;
 use forebay_storage::store::catalog::{CatalogEntry, catalog_group, dropped_subtree};
+use forebay_storage::tree::pack::{Dictionaries, Stored};
 use forebay_storage::tree::page::{self, PageView};
-use forebay_storage::tree::verify::{Report, verify};
-use forebay_storage::tree::{PageRef, TreeRef, Value};
+use forebay_storage::tree::verify::{Report, verify_subtree};
+use forebay_storage::tree::{PageRef, TreeRef};
 
 use super::Verdict;
 use super::files::ShardDir;
@@ -18,7 +20,7 @@ use super::format::{escape, key};
 use forebay_core::size::ByteSize;
 
 /// Is given each item's key and bytes.
-type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
+type Visit<'a> = dyn FnMut(&[u8], Stored<'_>) -> io::Result<()> + 'a;
 
 /// Shows the shard's trees, or one group's.
 pub(super) fn show(
@@ -35,10 +37,13 @@ pub(super) fn show(
         }
     };
     writeln!(out, "checkpoint {}, lsn {}", superblock.checkpoint, superblock.log_start.lsn)?;
-    let mut verdict = report("catalog", shard, &superblock.catalog, out)?;
+    let mut verdict = report("catalog", shard, &superblock.catalog, &Dictionaries::default(), out)?;
+    let mut stored = StoredDictionaries::default();
     let (mut entries, mut dropped) = (Vec::new(), Vec::new());
     for_each_item(shard, &superblock.catalog, &mut |key, item| {
+        let item = if let Stored::Plain(item) = item { item } else { &[] };
         match dropped_subtree(key, item) {
+            None if stored.add(key, item) => {}
             Some(subtree) => dropped.push(subtree.root.totals.bytes),
             None => entries.push((key.to_vec(), item.to_vec())),
         }
@@ -82,10 +87,20 @@ pub(super) fn show(
         if let Some(lineage) = &entry.lineage {
             writeln!(out, "  {}", held(id, lineage))?;
         }
-        verdict = verdict.and(report("tree", shard, &entry.tree, out)?);
+        let own = stored.of(id).unwrap_or_default();
+        for lost in own.iter().filter(|it| it.is_lost()) {
+            writeln!(out, "  CORRUPT: both copies of dictionary {}", lost.number())?;
+            verdict = Verdict::Corrupt;
+        }
+        let dictionaries = own.iter().cloned().collect();
+        verdict = verdict.and(report("tree", shard, &entry.tree, &dictionaries, out)?);
         if items {
             for_each_item(shard, &entry.tree, &mut |key_bytes, item| {
-                writeln!(out, "    {}  {}", key(key_bytes), ByteSize(item.len() as u64))
+                let bytes = match item {
+                    Stored::Plain(item) => item.len(),
+                    Stored::Packed(item) => item.item_bytes(),
+                };
+                writeln!(out, "    {}  {}", key(key_bytes), ByteSize(bytes as u64))
             })?;
         }
     }
@@ -129,6 +144,7 @@ fn report(
     what: &str,
     shard: &ShardDir,
     tree: &TreeRef,
+    dictionaries: &Dictionaries,
     out: &mut dyn Write,
 ) -> io::Result<Verdict> {
     let Some(root) = tree.root else {
@@ -136,8 +152,9 @@ fn report(
         return Ok(Verdict::Intact);
     };
     let mut read = |page: &PageRef| shard.read_page(page);
-    let found: Report = verify(shard.shard, tree, &mut read, &mut |_| {});
-    let fill = found.used_bytes as f64 * 100.0 / found.page_bytes.max(1) as f64;
+    let found: Report =
+        verify_subtree(shard.shard, tree.subtree(), dictionaries, &mut read, &mut |_| {});
+    let fill = found.live_bytes as f64 * 100.0 / found.page_bytes.max(1) as f64;
     writeln!(
         out,
         "  {what}: root page {}, {}, {} items, {}, digest {:032x}",
@@ -152,6 +169,11 @@ fn report(
         "  {} leaves, {} interior pages, {} extents, {} blocks, {fill:.0} % full",
         found.leaves, found.interiors, found.extents, found.blocks
     )?;
+    if found.packed_items > 0 {
+        let (plain, packed) = (found.totals.bytes, counted(found.packed_items, "packed item"));
+        let ratio = plain.saturating_sub(found.saved_bytes) as f64 / plain.max(1) as f64;
+        writeln!(out, "  {packed}; keys and items take {ratio:.2} of their plain size")?;
+    }
     if found.version_1_pages > 0 {
         writeln!(out, "  {} of version 1", counted(found.version_1_pages, "page"))?;
     }
@@ -189,13 +211,10 @@ fn for_each_below(
         }
         key.clear();
         view.key_into(index, &mut key);
-        match view.value(index) {
-            Value::Inline(item) => visit(&key, item)?,
-            Value::Overflow(extent) => {
-                if let Some(buf) = intact_page(shard, &extent.page) {
-                    visit(&key, page::overflow_item(&buf))?;
-                }
-            }
+        let value = view.value(index);
+        let extent = value.extent().and_then(|extent| intact_page(shard, &extent));
+        if let Ok(item) = value.stored(|_| extent.as_deref()) {
+            visit(&key, item)?;
         }
     }
     Ok(())

@@ -227,7 +227,7 @@ fn one_corrupt_page_costs_little_also_in_an_idle_group() {
         let key = world.hit.clone().expect("just damaged");
         world.run_until(false, |world| {
             let node = &mut world.nodes[hit];
-            if let Read::Wait(page) = node.store.get(node.group, &key) {
+            if let Read::Wait(page) = node.store.get(node.group, &key, &mut Vec::new()) {
                 node.store.fetch(page);
             }
             world.status(hit).damaged

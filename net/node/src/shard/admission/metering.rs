@@ -316,7 +316,7 @@ impl Items {
     }
 
     pub(super) fn cached_bytes(&self, groups: &Groups, group: GroupOrdinal) -> usize {
-        match groups.store.get(group, self.key.as_bytes()).visible() {
+        match groups.store.get(group, self.key.as_bytes(), &mut Vec::new()).visible() {
             Read::Item(item) => groups.billed_bytes(group, item),
             Read::Absent | Read::Wait(_) | Read::Damaged => 0,
         }

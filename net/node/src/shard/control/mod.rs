@@ -158,7 +158,7 @@ impl Control {
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let is_news = replication.topology().is_none_or(|known| **known != *topology);
-        crate::shard::groups::allow_current_formats(&mut groups.store);
+        crate::shard::groups::allow_current_formats(&mut groups.store, topology.version);
         if let Some(address) = topology.native(replication.me().peer) {
             groups.tables.publish_at(address);
         }

@@ -32,6 +32,7 @@ use forebay_core::paxos::{Az, Configuration, MemberId};
 use forebay_core::planted::{self, Bug};
 use forebay_core::table::PartitionDescription;
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused, Ticket};
 
 use crate::frame::PROTOCOL_VERSION;
@@ -80,19 +81,22 @@ pub(super) struct Groups {
     pub(super) now: Nanos,
 }
 
-/// Lets the store write the formats of the oldest cluster version that this binary supports. The data directory must be
-/// marked with that version first, so that no older binary opens it.
-pub(super) fn allow_current_formats(store: &mut Store) {
+/// Lets the store write the formats of the active cluster version. The data directory must be marked with that version
+/// first, so that no older binary opens it.
+pub(super) fn allow_current_formats(store: &mut Store, version: ClusterVersion) {
     store.holes.allow(true);
     store.checkpointer.allow_background_freeing();
     store.pages.allow_version_4();
+    if version >= ClusterVersion::V18 {
+        store.pages.allow_version_5();
+    }
 }
 
 impl Groups {
     pub(super) fn new(context: ShardContext, mut store: Store, now: Nanos) -> Groups {
         let replication = context.cluster.is_none().then(|| {
             store.groups.set_standalone();
-            allow_current_formats(&mut store);
+            allow_current_formats(&mut store, ClusterVersion::NEWEST);
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });

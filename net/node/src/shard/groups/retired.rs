@@ -64,7 +64,7 @@ impl Groups {
     }
 
     fn retired_row(&self, group: GroupOrdinal) -> Read<'_> {
-        self.store.get(group, &retired_key(self.store.groups.id(group)))
+        self.store.get_reserved(group, &retired_key(self.store.groups.id(group)))
     }
 
     /// Makes a request wait until the group's leader has read the row. A loaded partition has read it.

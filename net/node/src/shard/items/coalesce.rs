@@ -51,6 +51,8 @@ pub(in crate::shard) struct CoalescedGets {
     keys: Vec<u8>,
     /// The payloads of the queued Gets, concatenated. A Get that has to wait needs its payload in order to run again.
     payloads: Vec<u8>,
+    /// The items that were packed.
+    decoded: [Vec<u8>; TOGETHER_MAX],
 }
 
 impl CoalescedGets {
@@ -116,7 +118,7 @@ impl Shard {
             key_start = get.key_end;
         }
         let reads = &mut reads[..coalesced.gets.len()];
-        self.groups.store.get_together(&wanted[..reads.len()], reads);
+        self.groups.store.get_together(&wanted[..reads.len()], &mut coalesced.decoded, reads);
         let mut ends = [End::Answered; TOGETHER_MAX];
         for ((get, read), end) in coalesced.gets.iter().zip(reads).zip(&mut ends) {
             let Caller { conn, correlation, .. } = get.caller;

@@ -70,6 +70,8 @@ pub(super) struct Items {
     pub(super) old: Vec<u8>,
     /// The result of an update or a projection, or a batch's items.
     pub(super) scratch: Vec<u8>,
+    /// The packed item that was read last.
+    pub(super) decoded: Vec<u8>,
     /// Builders for the next Query or Scan.
     pub(super) pages: Vec<PageBuilder>,
     pub(super) budget: TurnBudget,
@@ -95,6 +97,7 @@ impl Items {
             retries: RecentWrites::new(retry::RETRIES_BYTES),
             old,
             scratch,
+            decoded: Vec::new(),
             pages,
             budget,
             evaluation,

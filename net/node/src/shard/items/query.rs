@@ -33,7 +33,9 @@ use forebay_core::routing::Separator;
 use forebay_core::table::KeyType;
 use forebay_core::time::Nanos;
 use forebay_core::vector::{Probe, Search};
-use forebay_storage::store::{GroupOrdinal, GroupStats, LongReads, RangeEnd, Visit};
+use forebay_storage::store::{
+    Found, GroupOrdinal, GroupStats, LongReads, PackedItem, RangeEnd, Visit,
+};
 use rkyv::option::ArchivedOption;
 
 use super::read::{Consistency, check_projection};
@@ -51,6 +53,8 @@ use crate::shard::request::waiting::Wait;
 const PAGES_KEPT: usize = 16;
 /// A page ends early after so many tombstones, so that the turn stays short. Later reads skip them.
 const TOMBSTONES_MAX: u32 = 4_096;
+/// Decoding a packed item costs as much as so many passes over it.
+const DECODING_PASSES: usize = 8;
 /// How long a read waits for a partition's indexes.
 const DELIVERY_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 
@@ -146,6 +150,50 @@ impl PageBuilder {
             self.push(payload);
         }
         self.unless_full(walk.limit)
+    }
+
+    /// Whether the items are only counted, or returned whole.
+    fn ignores_content(&self, walk: &Walk<'_>) -> bool {
+        walk.filter.is_none()
+            && walk.projection.is_none()
+            && self.search.is_none()
+            && self.digest.is_none()
+    }
+
+    fn only_counts(&self, walk: &Walk<'_>) -> bool {
+        self.budget.content != PageContent::Items && self.ignores_content(walk)
+    }
+
+    /// Like [`PageBuilder::take`] and [`PageBuilder::take_row`], for a packed item whose content is
+    /// [ignored](PageBuilder::ignores_content). It is decoded straight into the page, or not at all. None if it is corrupt.
+    fn take_packed(
+        &mut self,
+        derived: Option<derived::Kind>,
+        (key, item): (&[u8], PackedItem<'_>),
+        walk: &Walk<'_>,
+        ends_with_row: bool,
+    ) -> Option<Visit> {
+        let (at, is_index) = (self.items.len(), derived == Some(derived::Kind::Index));
+        let trailer_bytes = derived.map_or(0, |_| derived::VERSION_BYTES);
+        let payload_bytes = item.entry.item_bytes() - trailer_bytes;
+        if self.budget.content == PageContent::Items {
+            self.items.extend_from_slice(&[0; 4]);
+            let value = item.append_to(&mut self.items)?;
+            let bytes = if derived.is_some() { payload_bytes } else { item_of(value)?.len() };
+            // A global table's value has its version before the item, and a derived table's after it.
+            self.items.truncate(at + 4 + payload_bytes);
+            self.items.drain(at + 4..at + 4 + payload_bytes - bytes);
+            self.items[at..at + 4].copy_from_slice(&(bytes as u32).to_le_bytes());
+        }
+        key.clone_into(&mut self.last);
+        (self.count, self.scanned) = (self.count + 1, self.scanned + 1);
+        self.item_bytes +=
+            if derived.is_none() || is_index { item.entry.size_bytes() } else { payload_bytes };
+        let visit = self.unless_full(walk.limit);
+        if is_index && visit == Visit::Stop && ends_with_row {
+            self.push(&item.append_to(&mut Vec::new())?[..payload_bytes]);
+        }
+        Some(visit)
     }
 
     fn skip_tombstone(&mut self, key: &[u8]) -> Visit {
@@ -527,19 +575,29 @@ impl Items {
                     range,
                     walk.descending,
                     is_tombstone,
-                    |key, item| {
-                        let bytes = item.len();
-                        page.item_steps =
-                            1 + pass_steps(bytes) + filter.steps(bytes) + projection.steps(bytes);
+                    |key, found| {
+                        let bytes = found.item_bytes();
+                        let decodes = matches!(found, Found::Packed(_)) && !page.only_counts(walk);
+                        let passes = if decodes { 1 + DECODING_PASSES } else { 1 };
+                        page.item_steps = 1
+                            + passes * pass_steps(bytes)
+                            + filter.steps(bytes)
+                            + projection.steps(bytes);
                         // Totals have a small budget of bytes, and a short page of them would be wrong.
                         if !self.budget.take(page.item_steps) && totals.is_none() {
                             page.yields = true;
-                            return Visit::Stop;
+                            return Some(Visit::Stop);
                         }
                         if is_search {
                             self.metering.sample_searched(group, key, bytes);
                         }
-                        match derived {
+                        if let Found::Packed(item) = found
+                            && page.ignores_content(walk)
+                        {
+                            return page.take_packed(derived, (key, item), walk, ends_with_row);
+                        }
+                        let item = found.read(&mut self.decoded)?;
+                        Some(match derived {
                             None => match item_of(item) {
                                 Some(item) => {
                                     page.take(key, item, walk.limit, walk.filter, walk.projection)
@@ -547,7 +605,7 @@ impl Items {
                                 None => page.skip_tombstone(key),
                             },
                             Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
-                        }
+                        })
                     },
                 )
             }

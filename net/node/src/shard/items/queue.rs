@@ -275,7 +275,7 @@ pub(super) fn prefetch<'a>(
     let mut last = None;
     for key in keys.take(PREFETCHED_MAX) {
         if check_key(groups, group, key).is_ok()
-            && let Read::Wait(page) = groups.store.get(group, key)
+            && let Some(page) = groups.store.page_to_fetch(group, key)
         {
             LongReads(&mut groups.store).fetch_in_bulk(page);
             last = Some(page);
@@ -344,7 +344,7 @@ fn fetch(
     for (at, key) in keys.iter().enumerate().take(ROWS_MAX) {
         let found =
             check_key(groups, group, key).map_err(NotLogged::from).and_then(|_| {
-                match groups.store.get(group, key) {
+                match groups.store.get(group, key, &mut Vec::new()) {
                     Read::Item(value) => Ok(value.to_vec()),
                     Read::Absent => Ok(Vec::new()),
                     Read::Wait(page) => Err(Blocked::Page(page).into()),

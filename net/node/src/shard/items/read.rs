@@ -133,7 +133,7 @@ impl Items {
             &request.key,
         )?;
         let lag = groups.readable_key_as(group, self.key.as_bytes(), consistency)?;
-        let item = match groups.store.get(group, self.key.as_bytes()).visible() {
+        let item = match groups.store.get(group, self.key.as_bytes(), &mut self.decoded).visible() {
             Read::Item(item) => Some(item),
             Read::Absent => None,
             Read::Wait(page) => return Ok(Outcome::Fetch(page, None)),
@@ -279,7 +279,7 @@ impl Items {
             };
             gets.lag = gets.lag.max(lag);
             gets.serves = true;
-            let read = groups.store.get(group, self.key.as_bytes()).visible();
+            let read = groups.store.get(group, self.key.as_bytes(), &mut self.decoded).visible();
             let bytes = if let Read::Item(item) = read { item.len() } else { 0 };
             let projection = request.projection.as_ref().map_or(0, |it| it.work().steps(bytes));
             if !self.budget.take(LOOKUP_STEPS + pass_steps(bytes) + projection) {
@@ -333,7 +333,7 @@ impl Items {
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
         for key in request.keys.iter().skip(from).take(BATCH_GET_AHEAD) {
             let Ok(group) = self.locate_key(groups, table, epoch, key) else { return };
-            if let Read::Wait(page) = groups.store.get(group, self.key.as_bytes()) {
+            if let Some(page) = groups.store.page_to_fetch(group, self.key.as_bytes()) {
                 groups.store.fetch(page);
             }
         }

@@ -141,7 +141,7 @@ impl Step<'_> {
             if self.groups.is_ahead(mark) {
                 return Err(NotLogged::Later(Outcome::Wait(Wait::Chosen(mark), None)));
             }
-            let cursor = match self.groups.store.get(group, &cursor_key) {
+            let cursor = match self.groups.store.get(group, &cursor_key, &mut Vec::new()) {
                 Read::Item(cursor) => cursor.to_vec(),
                 Read::Wait(page) => return Err(Blocked::Page(page).into()),
                 Read::Absent | Read::Damaged => Vec::new(),

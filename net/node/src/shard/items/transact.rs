@@ -374,8 +374,12 @@ impl Leader for Leading<'_> {
                     let (extents, store) = (&mut self.items.extents, &self.groups.store);
                     extents.read |= 1 << index;
                     if extents.is_thrashing
-                        && let Some((page, value)) =
-                            store.pages.cached_extent(self.target.group, key, &store.groups)
+                        && let Some((page, value)) = store.pages.cached_extent(
+                            self.target.group,
+                            key,
+                            &mut self.items.decoded,
+                            &store.groups,
+                        )
                     {
                         extents.values.entry(page).or_insert_with(|| value.to_vec());
                     }

@@ -82,7 +82,9 @@ impl Rig {
     fn rows(&self, key: fn(GroupId, u64) -> RowKey) -> Vec<u64> {
         let (store, id) = (self.sim.hosts[0].shard.store(), GroupId(self.group));
         let group = store.groups.ordinal(id).unwrap();
-        (1..2_000).filter(|at| !matches!(store.get(group, &key(id, *at)), Read::Absent)).collect()
+        (1..2_000)
+            .filter(|at| !matches!(store.get(group, &key(id, *at), &mut Vec::new()), Read::Absent))
+            .collect()
     }
 }
 

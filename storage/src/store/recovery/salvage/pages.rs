@@ -3,7 +3,8 @@
 //! In a group of one, a corrupt page blocks checkpoints and snapshots forever. So such a tree is replaced by a
 //! tree of its readable items. That needs space for a second copy of the group, for two checkpoints.
 //!
-//! The check reads interior pages one by one, and leaves in disk order.
+//! The check reads interior pages one by one, and leaves in disk order. A packed item that cannot be decoded is lost,
+//! and its page counts as corrupt. The new tree has plain items.
 
 use forebay_core::digest::Digest;
 use forebay_core::ids::{GroupId, ShardId};
@@ -16,6 +17,7 @@ use crate::store::disk_queue::ops;
 use crate::store::groups::TreeSharing;
 use crate::store::recovery::{BlockingDisk, OpenError};
 use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
+use crate::tree::pack::{Dictionaries, Stored};
 use crate::tree::page::{self, PageView};
 use crate::tree::{ChildRef, PageRef, Subtree, TreeRef, Value};
 
@@ -61,9 +63,10 @@ impl Salvage {
         let mut done_items = 0;
         for found in wanted {
             let tree = self.opening.groups.get(found.ordinal).tree;
-            let damage = check(shard, &tree, disk, &mut |items| {
-                progress(PagesProgress { done_items: done_items + items, total_items });
-            });
+            let damage =
+                check(shard, &tree, &self.opening.packing.dictionaries, disk, &mut |items| {
+                    progress(PagesProgress { done_items: done_items + items, total_items });
+                });
             (found.damaged_pages, found.damaged_items) = (damage.pages, damage.items);
             done_items += tree.totals().items;
         }
@@ -79,7 +82,8 @@ impl Salvage {
         // What was divided may share tree and memory with others.
         let (first, end) = self.opening.groups.borders(found.ordinal);
         let mut items = std::collections::BTreeMap::new();
-        let mut leaves = Leaves::of(self.opening.config.log.shard, &tree);
+        let mut leaves =
+            Leaves::of(self.opening.config.log.shard, &tree, &self.opening.packing.dictionaries);
         while let Some(leaf) = leaves.next(disk) {
             items.extend(leaf);
         }
@@ -121,11 +125,13 @@ impl Salvage {
             let state = opening.groups.get_mut(found.ordinal);
             // Both halves of a group may have the same one.
             if let Some((_, new)) = replaced.iter().find(|(old, _)| *old == state.tree) {
-                state.tree = *new;
+                (state.tree, state.dictionaries) = (*new, Default::default());
                 continue;
             }
-            let (old, mut leaves) = (state.tree, Leaves::of(shard, &state.tree));
+            let (old, mut leaves) =
+                (state.tree, Leaves::of(shard, &state.tree, &opening.packing.dictionaries));
             state.tree = load(&mut leaves, disk, &mut opening.cache, &mut opening.space)?;
+            state.dictionaries = Default::default();
             replaced.push((old, state.tree));
             // What is below a damaged interior page cannot be found: those blocks stay taken.
             for page in leaves.passed {
@@ -175,6 +181,7 @@ fn count(
 fn check(
     shard: ShardId,
     tree: &TreeRef,
+    dictionaries: &Dictionaries,
     disk: &mut dyn BlockingDisk,
     passed: &mut dyn FnMut(u64),
 ) -> Damage {
@@ -183,7 +190,7 @@ fn check(
     let (mut leaves, mut items) = (Vec::new(), 0);
     while let Some(Subtree { root: child, patch }) = stack.pop() {
         if child.page.level == 0 {
-            leaves.push(child);
+            leaves.push(Subtree { root: child, patch });
         } else if let Some(buf) = read(shard, &child.page, disk) {
             let view = PageView::new(&buf, &patch);
             stack.extend((0..view.count()).map(|index| view.subtree(index)));
@@ -192,8 +199,8 @@ fn check(
             damage.items += child.totals.items;
         }
         if leaves.len() >= LEAVES_MAX || stack.is_empty() {
-            items += leaves.iter().map(|leaf| leaf.totals.items).sum::<u64>();
-            check_leaves(shard, &mut leaves, disk, &mut damage);
+            items += leaves.iter().map(|leaf| leaf.root.totals.items).sum::<u64>();
+            check_leaves(shard, &mut leaves, dictionaries, disk, &mut damage);
             passed(items);
         }
     }
@@ -203,32 +210,46 @@ fn check(
 /// Looks at leaves, and at the big items outside of them, in the order of the disk.
 fn check_leaves(
     shard: ShardId,
-    leaves: &mut Vec<ChildRef>,
+    leaves: &mut Vec<Subtree>,
+    dictionaries: &Dictionaries,
     disk: &mut dyn BlockingDisk,
     damage: &mut Damage,
 ) {
-    let mut extents = Vec::new();
-    leaves.sort_unstable_by_key(|leaf| leaf.page.id);
-    let pages: Vec<PageRef> = leaves.iter().map(|leaf| leaf.page).collect();
+    let (mut extents, mut buffer) = (Vec::new(), Vec::new());
+    let mut is_lost =
+        |key: &[u8], stored: Stored<'_>| dictionaries.plain(key, stored, &mut buffer).is_err();
+    leaves.sort_unstable_by_key(|leaf| leaf.root.page.id);
+    let pages: Vec<PageRef> = leaves.iter().map(|leaf| leaf.root.page).collect();
     read_all(shard, &pages, disk, &mut |at, bytes| match bytes {
         Some(bytes) => {
-            // No dead entry has an extent, so the marks are not needed.
-            let view = PageView::new(bytes, &[]);
+            let (view, before) = (PageView::new(bytes, &leaves[at].patch), damage.items);
             for index in 0..view.count() {
-                if let Value::Overflow(extent) = view.value(index) {
-                    extents.push(extent.page);
+                match view.value(index) {
+                    Value::Inline(_) => {}
+                    Value::Packed(item) => {
+                        let is_lost =
+                            view.with_key(index, |key| is_lost(key, Stored::Packed(item)));
+                        damage.items += u64::from(is_lost);
+                    }
+                    Value::Overflow(extent) => {
+                        let key = extent.is_packed.then(|| view.with_key(index, <[u8]>::to_vec));
+                        extents.push((extent, key.unwrap_or_default()));
+                    }
                 }
             }
+            damage.pages += u64::from(damage.items > before);
         }
         None => {
             damage.pages += 1;
-            damage.items += leaves[at].totals.items;
+            damage.items += leaves[at].root.totals.items;
         }
     });
     leaves.clear();
-    extents.sort_unstable_by_key(|extent| extent.id);
-    read_all(shard, &extents, disk, &mut |_, bytes| {
-        if bytes.is_none() {
+    extents.sort_unstable_by_key(|(extent, _)| extent.page.id);
+    let pages: Vec<PageRef> = extents.iter().map(|(extent, _)| extent.page).collect();
+    read_all(shard, &pages, disk, &mut |at, bytes| {
+        let (extent, key) = &extents[at];
+        if bytes.is_none_or(|bytes| is_lost(key, extent.stored(bytes))) {
             damage.pages += 1;
             damage.items += 1;
         }
@@ -281,18 +302,19 @@ fn read(shard: ShardId, page: &PageRef, disk: &mut dyn BlockingDisk) -> Option<B
 }
 
 /// The readable leaves of a tree, from left to right.
-struct Leaves {
+struct Leaves<'a> {
     shard: ShardId,
+    dictionaries: &'a Dictionaries,
     /// The next one is the last.
     stack: Vec<Subtree>,
     /// Every page met.
     passed: Vec<PageRef>,
 }
 
-impl Leaves {
-    fn of(shard: ShardId, tree: &TreeRef) -> Leaves {
+impl<'a> Leaves<'a> {
+    fn of(shard: ShardId, tree: &TreeRef, dictionaries: &'a Dictionaries) -> Leaves<'a> {
         let stack = Vec::from_iter(tree.subtree());
-        Leaves { shard, stack, passed: Vec::new() }
+        Leaves { shard, dictionaries, stack, passed: Vec::new() }
     }
 
     /// The items of the next leaf, without those that cannot be read.
@@ -306,19 +328,16 @@ impl Leaves {
                 self.stack.extend((0..view.count()).rev().map(|index| view.subtree(index)));
                 continue;
             }
-            let mut items = Vec::with_capacity(view.count());
+            let (mut items, mut buffer) = (Vec::with_capacity(view.count()), Vec::new());
             for index in 0..view.count() {
-                let item = match view.value(index) {
-                    Value::Inline(item) => Some(item.to_vec()),
-                    Value::Overflow(extent) => {
-                        self.passed.push(extent.page);
-                        let buf = read(self.shard, &extent.page, disk);
-                        buf.map(|buf| page::overflow_item(&buf).to_vec())
-                    }
-                };
-                let mut key = Vec::new();
-                view.key_into(index, &mut key);
-                items.extend(item.map(|item| (key, item)));
+                let (key, value) = (view.with_key(index, <[u8]>::to_vec), view.value(index));
+                self.passed.extend(value.extent());
+                let extent = value.extent().and_then(|extent| read(self.shard, &extent, disk));
+                if let Ok(stored) = value.stored(|_| extent.as_deref())
+                    && let Ok(item) = self.dictionaries.plain(&key, stored, &mut buffer)
+                {
+                    items.push((key, item.to_vec()));
+                }
             }
             return Some(items);
         }
@@ -352,7 +371,7 @@ impl MergeInput for Input {
 
 /// A new tree of these leaves' items.
 fn load(
-    leaves: &mut Leaves,
+    leaves: &mut Leaves<'_>,
     disk: &mut dyn BlockingDisk,
     cache: &mut PageCache,
     space: &mut SpaceMap,

@@ -134,7 +134,7 @@ impl System {
         keys: Vec<AccessKey>,
     ) -> Result<RecoverAnswer, Refusal> {
         let [key, _] = CatalogImage::secret_keys().map(|it| it.as_bytes().to_vec());
-        let stored = match groups.store.get(group, &key) {
+        let stored = match groups.store.get(group, &key, &mut Vec::new()) {
             Read::Item(item) => cluster::read(&key, item),
             Read::Absent | Read::Damaged => None,
             Read::Wait(page) => {

@@ -30,7 +30,7 @@ impl KeptSecrets {
     pub(super) fn keep(&mut self, groups: &mut Groups, group: GroupOrdinal) -> RecoverAnswer {
         *self = KeptSecrets::default();
         for key in CatalogImage::secret_keys().map(|it| it.as_bytes().to_vec()) {
-            match groups.store.get(group, &key) {
+            match groups.store.get(group, &key, &mut Vec::new()) {
                 Read::Item(item) => self.rows.push((Bytes(key), Bytes(item.to_vec()))),
                 Read::Absent => {}
                 Read::Damaged => return RecoverAnswer::Corrupt,
@@ -85,7 +85,7 @@ impl System {
         for change in changes {
             let (own, mut stored) = (CatalogImage::access_key(&change.name), [None, None]);
             for (key, known) in [&keys, &own].into_iter().zip(&mut stored) {
-                match groups.store.get(group, key.as_bytes()) {
+                match groups.store.get(group, key.as_bytes(), &mut Vec::new()) {
                     Read::Item(item) => *known = crate::cluster::read(key.as_bytes(), item),
                     Read::Absent | Read::Damaged => {}
                     Read::Wait(page) => {
