@@ -237,6 +237,8 @@ pub struct Options {
     pub backlogs: bool,
     /// Stores move pages all the time.
     pub page_moves: bool,
+    /// Replicas pack their items almost from the first on. Each node does so from another size, so its dictionaries differ.
+    pub packing: bool,
     /// Nothing happens but that nodes are restarted one after the other, and clients write on.
     pub restarts: bool,
     /// Nothing goes wrong but in the middle of splits.
@@ -306,6 +308,7 @@ impl Options {
             full_disks: false,
             backlogs: false,
             page_moves: false,
+            packing: false,
             restarts: false,
             splits: false,
             moves: false,
@@ -480,6 +483,8 @@ pub struct Stats {
     pub changes: u64,
     /// Snapshots that were installed.
     pub snapshots: u64,
+    /// Packed items that were decoded since each shard's last start.
+    pub items_decoded: u64,
     /// Nodes whose data were deleted.
     pub deletions: u64,
     /// Nodes that began again with nothing, because their disk was damaged.

@@ -83,6 +83,7 @@ pub(super) struct Variant {
     /// Old entries are copied to the log's head, whether or not they might be trimmed.
     pub(super) keeps_old: bool,
     pub(super) moves_pages: bool,
+    pub(super) packs: bool,
     /// The ids of writes are overwritten within a failover.
     pub(super) keeps_few_ids: bool,
     /// A node's clock stops while the node is paused.
@@ -124,6 +125,7 @@ impl Variant {
             marker_nanos,
             keeps_old,
             moves_pages: false,
+            packs: false,
             keeps_few_ids: false,
             clock_may_stop: false,
             rebuild_after_nanos: None,
@@ -154,6 +156,12 @@ fn store_config(shard: ShardId, node_id: u128, variant: Variant) -> StoreConfig 
         marker_nanos: variant.marker_nanos,
         ..StoreConfig::new(log)
     };
+    if variant.packs {
+        return StoreConfig {
+            pack_from_bytes: Some(1_500 + mixed(node_id as u64, 1) % 4_000),
+            ..small
+        };
+    }
     if !variant.is_under_load {
         return small;
     }

@@ -147,6 +147,7 @@ impl World {
         variant.moves = options.moves;
         variant.clock_may_stop = options.stopping_clocks;
         variant.moves_pages = options.page_moves;
+        variant.packs = options.packing;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;
         variant.has_three_zones = options.loses_zone() || options.far_zones;
@@ -336,6 +337,8 @@ impl World {
         self.stats.elections = self.leases.elections;
         self.stats.checkpoints = self.nodes.iter().map(Node::checkpoints).sum();
         self.stats.snapshots = self.nodes.iter().map(Node::snapshots).sum();
+        let stores = self.nodes.iter().filter_map(|node| Some(node.shard.as_ref()?.store()));
+        self.stats.items_decoded = stores.map(|it| it.pages.dictionaries().decoded()).sum();
         // Wrong answers count for more than none.
         let liveness = |failure: &Failure| failure.kind == FailureKind::Liveness;
         if self.failure.as_ref().is_none_or(liveness) {

@@ -149,6 +149,10 @@ pub(crate) fn departures(seed: u64) -> Options {
     regions(2 * seed + 3)
 }
 
+pub(crate) fn packing(seed: u64) -> Options {
+    Options { packing: true, ..splits(seed) }
+}
+
 pub(crate) fn page_moves(seed: u64) -> Options {
     Options { page_moves: true, ..half_minute(seed) }
 }

@@ -26,6 +26,14 @@ fn a_leader_whose_clock_stops_in_a_pause_serves_no_outdated_item() {
 }
 
 #[test]
+fn replicas_with_different_dictionaries_agree_through_splits_and_snapshots() {
+    clean_until((1, 8), (0..12).map(runs::packing), |all| {
+        all.iter().any(|it| it.items_decoded > 0 && it.splits > 0)
+            && all.iter().any(|it| it.items_decoded > 0 && it.snapshots > 0)
+    });
+}
+
+#[test]
 fn drives_fail_return_and_are_replaced_without_a_lost_write() {
     clean_until((1, 4), [8, 0, 1, 5].map(runs::drives), |all| {
         all.iter().any(|it| it.drives_replaced > 0)

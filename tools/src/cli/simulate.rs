@@ -155,6 +155,9 @@ pub(crate) struct Args {
     /// Move pages all the time
     #[arg(long, conflicts_with_all = ["gray", "heavy", "disks", "full_disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves", "idle"])]
     page_moves: bool,
+    /// Pack the items of even the smallest replicas, with other dictionaries on each node
+    #[arg(long)]
+    packing: bool,
     /// Archive the tables to an object store with faults, and compare restores with the history;
     /// combines with the other options
     #[arg(long)]
@@ -395,6 +398,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         full_disks: args.full_disks,
         backlogs: args.backlogs,
         page_moves: args.page_moves,
+        packing: args.packing,
         restarts: args.restarts,
         splits: args.splits,
         moves: args.moves || args.shard_moves,
@@ -511,6 +515,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.full_disks, " --full-disks"),
         (args.backlogs, " --backlogs"),
         (args.page_moves, " --page-moves"),
+        (args.packing, " --packing"),
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
         (args.moves, " --moves"),
