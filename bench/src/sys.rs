@@ -175,6 +175,11 @@ pub(crate) fn read_bytes(pid: u32) -> Option<u64> {
     io_counter(pid, "read_bytes: ")
 }
 
+/// How often the process has called `read`, `pread` or their like. It does not count reads through io_uring.
+pub(crate) fn read_calls(pid: u32) -> Option<u64> {
+    io_counter(pid, "syscr: ")
+}
+
 fn io_counter(pid: u32, prefix: &str) -> Option<u64> {
     let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     io.lines().find_map(|line| line.strip_prefix(prefix))?.parse().ok()

@@ -91,13 +91,25 @@ pub(crate) struct TargetUrl {
     pub(crate) authority: String,
     /// Of forebay+tls: where authority.pem, client.pem and client.key are.
     pub(crate) certificates: Option<PathBuf>,
-    /// Of the DynamoDB API: each item has so many attributes.
-    pub(crate) attributes: Option<u8>,
+    /// Of the DynamoDB API: what its Puts write.
+    pub(crate) items: Items,
+}
+
+/// What an item of the DynamoDB API has beside its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Items {
+    /// The workload's value.
+    Plain,
+    /// That value, and random texts of its length: so many attributes in all.
+    Attributes(u8),
+    /// A [generated order](forebay_storage::testing::order) instead of the value.
+    Orders,
 }
 
 /// What stands before the directory of certificates.
 const CERTIFICATES: &str = "?certificates=";
 const ATTRIBUTES: &str = "?attributes=";
+const ORDERS: &str = "?items=orders";
 
 impl FromStr for TargetUrl {
     type Err = String;
@@ -109,17 +121,19 @@ impl FromStr for TargetUrl {
             .find(|scheme| scheme.name() == name)
             .ok_or_else(|| format!("unknown store `{name}`: {EXPECTED}"))?;
         let is_api = matches!(scheme, Scheme::DynamoDb | Scheme::DynamoDbTls);
-        let (authority, attributes) =
-            match authority.split_once(ATTRIBUTES).map(|(it, count)| (it, count.parse())) {
-                None => (authority, None),
-                Some((authority, Ok(count @ 3..=u8::MAX))) if is_api => (authority, Some(count)),
-                Some(_) => {
-                    return Err(
-                        "expected dynamodb+http(s)://HOST:PORT?attributes=N, with N from 3 to 255"
-                            .to_owned(),
-                    );
-                }
-            };
+        let counted = authority.split_once(ATTRIBUTES).map(|(it, count)| (it, count.parse()));
+        let (authority, items) = match (counted, authority.strip_suffix(ORDERS)) {
+            (None, None) => (authority, Items::Plain),
+            (None, Some(authority)) if is_api => (authority, Items::Orders),
+            (Some((authority, Ok(count @ 3..=u8::MAX))), None) if is_api => {
+                (authority, Items::Attributes(count))
+            }
+            _ => {
+                return Err(format!(
+                    "expected dynamodb+http(s)://HOST:PORT with either {ORDERS} or {ATTRIBUTES}N, with N from 3 to 255"
+                ));
+            }
+        };
         let (authority, certificates) = match authority.split_once(CERTIFICATES) {
             Some((authority, directory)) => (authority, Some(directory)),
             None => (authority, None),
@@ -146,16 +160,18 @@ impl FromStr for TargetUrl {
             }
         }
         let certificates = certificates.map(PathBuf::from);
-        Ok(TargetUrl { scheme, authority: authority.to_owned(), certificates, attributes })
+        Ok(TargetUrl { scheme, authority: authority.to_owned(), certificates, items })
     }
 }
 
 impl std::fmt::Display for TargetUrl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}://{}", self.scheme.name(), self.authority)?;
-        match &self.certificates {
-            Some(directory) => write!(f, "{CERTIFICATES}{}", directory.display()),
-            None => self.attributes.map_or(Ok(()), |count| write!(f, "{ATTRIBUTES}{count}")),
+        match (&self.certificates, self.items) {
+            (Some(directory), _) => write!(f, "{CERTIFICATES}{}", directory.display()),
+            (None, Items::Attributes(count)) => write!(f, "{ATTRIBUTES}{count}"),
+            (None, Items::Orders) => f.write_str(ORDERS),
+            (None, Items::Plain) => Ok(()),
         }
     }
 }
@@ -182,6 +198,7 @@ mod tests {
             "dynamodb+http://h:8000",
             "dynamodb+https://h:443",
             "dynamodb+https://h:443?attributes=10",
+            "dynamodb+http://h:8000?items=orders",
             "memcached://h:11211",
             "floor://h:1",
             "forebay+tls://10.0.0.1:4700,[::1]:4700?certificates=/etc/forebay",
@@ -199,6 +216,9 @@ mod tests {
             "redis://a:1,b:2",
             "etcd://a:1,",
             "redis://a:1?attributes=10",
+            "redis://a:1?items=orders",
+            "dynamodb+http://a:1?items=books",
+            "dynamodb+http://a:1?attributes=10?items=orders",
             "dynamodb+http://a:1?attributes=1",
             "forebay+tls://a:1",
             "forebay+tls://a:1?certificates=",

@@ -1,7 +1,7 @@
 //! Tests the tool against a small DynamoDB endpoint, which verifies every signature with its own
 //! implementation of AWS's specification.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -273,6 +273,25 @@ fn conditional_puts_and_queries_use_the_sort_key() {
     conditions_and_queries_succeeded(&report(&dir.path().join("r")));
     // A table with another key is not taken.
     fails(&signed("run --target TARGET --workload gets", address, dir.path()), 2);
+}
+
+#[test]
+fn orders_are_loaded_and_read_but_a_ledger_of_them_is_refused() {
+    if !require_io_uring() {
+        return;
+    }
+    let (endpoint, address) = start(0);
+    let dir = tempfile::tempdir().unwrap();
+    let on_orders = |args: &str| {
+        signed(&format!("{args} --target TARGET?items=orders --records 50"), address, dir.path())
+    };
+    succeeds(&on_orders("load"));
+    let items = endpoint.items.lock().unwrap().clone();
+    assert_eq!(BTreeSet::from_iter(items.values().map(|it| it["customerId"].as_str())).len(), 50);
+    succeeds(&on_orders(&format!("run --workload gets --duration 1 --warmup 0 {}", pace())));
+    for args in ["load --ledger ledger", "run --workload ledger --ledger ledger"] {
+        assert!(fails(&on_orders(args), 2).contains("orders cannot be verified"));
+    }
 }
 
 #[test]

@@ -140,6 +140,11 @@ fn short_steady_state_runs_report_bytes_and_space_and_are_marked_as_not_steady()
             assert!(last[name].as_f64().unwrap() > 0.0, "{name} of {file}: {last}\n{text}");
         }
     }
+    let json = std::fs::read(dir.path().join("r/put-cost.json")).unwrap();
+    let gets =
+        serde_json::from_slice::<serde_json::Value>(&json).unwrap()["runs"][0]["gets"].take();
+    assert!(gets["count"].as_f64().unwrap() > 0.0 && gets["reads"].is_number(), "{gets}");
+    assert!(text.contains("items=orders") && text.matches("reads/Get").count() == 1, "{text}");
     assert_eq!(text.matches("**Not a steady state:**").count(), 2, "{text}");
     assert_eq!(row(&text, "sparse puts")[1], "forebay (not steady)", "{text}");
     nothing_stays(dir.path());

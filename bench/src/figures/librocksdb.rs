@@ -18,7 +18,7 @@ type Parse = unsafe extern "C" fn(Handle, *const c_char, Handle, Message);
 type Open = unsafe extern "C" fn(Handle, *const c_char, Message) -> Handle;
 
 /// A key with its new value; None deletes the key.
-pub(super) type Change<'a> = (Vec<u8>, Option<&'a [u8]>);
+pub(super) type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// An open database. The library and a few small option objects stay in memory until the process exits.
 pub(super) struct Database {
@@ -116,7 +116,7 @@ impl Database {
     }
 
     /// Applies the changes atomically, in their order.
-    pub(super) fn write(&self, changes: &[Change<'_>], sync: bool) -> Result<(), Fault> {
+    pub(super) fn write(&self, changes: &[Change], sync: bool) -> Result<(), Fault> {
         let options = self.write_options[usize::from(sync)];
         // SAFETY: the database is open, the lengths are the slices', and the batch copies them.
         unsafe {

@@ -2,24 +2,27 @@
 
 use std::time::Instant;
 
+use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_peers::Fault;
+use forebay_storage::testing::order;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
 use super::Figures;
 use super::librocksdb::{Change, Database};
-use super::steady::{self, Data, Outcome, Run};
+use super::steady::{self, Data, Gets, Outcome, Run};
 use crate::error::BenchError;
 use crate::fleet::process::OwnedDir;
 use crate::generator::KEY_BYTES;
-use crate::runner::production::VALUE_BYTES;
+use crate::runner::production::ORDER_INDEX_KEY;
+use crate::sys;
 
 /// What a Put writes, and how RocksDB stores it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Variant {
-    /// One row, without a read.
+    /// One row of random bytes, without a read or compression.
     Plain,
-    /// Reads the old item, writes the new one, and moves its index row.
+    /// Reads the old order, writes the new one, and moves its index row. Tables are compressed with LZ4.
     Indexed,
     /// The same, with the values in blob files.
     IndexedBlobs,
@@ -49,7 +52,11 @@ pub(super) fn measure(
         table.load().map_err(failed)?;
         let replica = [(std::process::id(), dir.path().to_owned())];
         let window = |seed| table.window(bench, seed).map_err(failed);
-        runs.push(steady::run(bench, name, data, &replica, window)?);
+        let mut run = steady::run(bench, name, data, &replica, window)?;
+        if variant != Variant::Plain {
+            run.add_gets(&replica, |seed| table.gets(bench, seed).map_err(failed))?;
+        }
+        runs.push(run);
     }
     Ok(runs)
 }
@@ -63,15 +70,16 @@ fn options(memory_mib: u64, variant: Variant) -> String {
             memtable_kib / 8,
             format!(
                 ";enable_blob_files=true;min_blob_size=512;blob_file_size={memtable_kib}K;\
-                 enable_blob_garbage_collection=true"
+                 enable_blob_garbage_collection=true;blob_compression_type=kLZ4Compression"
             ),
         ),
         _ => (memtable_kib, String::new()),
     };
+    let compression = if variant == Variant::Plain { "kNoCompression" } else { "kLZ4Compression" };
     // The base level should be about as large as level 0, which has four files. With exactly four, data of ten times
     // the memory would just need one more level.
     format!(
-        "create_if_missing=true;compression=kNoCompression;use_direct_reads=true;\
+        "create_if_missing=true;compression={compression};use_direct_reads=true;\
          use_direct_io_for_flush_and_compaction=true;write_buffer_size={memtable_kib}K;\
          target_file_size_base={file_kib}K;max_bytes_for_level_base={}K;\
          block_based_table_factory={{block_cache={}K;filter_policy=bloomfilter:10}}{blobs}",
@@ -94,50 +102,80 @@ impl Table {
     }
 
     fn put(&self, record: u64, random: &mut SmallRng, sync: bool) -> Result<(), Fault> {
-        let rows = if self.variant == Variant::Plain { 1 } else { 2 };
-        let key = format!("user{record:020}").into_bytes();
-        let mut value = vec![0; self.data.record_bytes as usize / rows - KEY_BYTES];
-        random.fill_bytes(&mut value);
+        let key = key_of(record);
         if self.variant == Variant::Plain {
-            return self.database.write(&[(key, Some(&value))], sync);
+            let mut value = vec![0; self.data.record_bytes as usize - KEY_BYTES];
+            random.fill_bytes(&mut value);
+            return self.database.write(&[(key, Some(value))], sync);
         }
         let old = self.database.get(&key)?;
-        self.database.write(&indexed_put(key, old.as_deref(), &value), sync)
+        self.database.write(&indexed_put(key, old.as_deref(), order(random.next_u64()))?, sync)
     }
 
-    /// Sends durable Puts for `--duration`, and waits for the compactions that they have made due. Each client is a
-    /// thread, and RocksDB commits their writes in groups.
+    /// Sends durable Puts for `--duration`, and waits for the compactions that they have made due. RocksDB commits the
+    /// clients' writes in groups.
     fn window(&self, bench: &Figures<'_>, seed: u64) -> Result<Outcome, Fault> {
-        let (began, duration, records) = (Instant::now(), bench.duration(), self.data.records);
-        let clients = records.min(bench.args.bench.connections.into());
-        let client = |number: u64| -> Result<u64, Fault> {
-            let (mut random, mut puts) = (SmallRng::seed_from_u64(seed << 32 | number), 0);
-            while began.elapsed() < duration {
-                // Each client has its own records, because concurrent Puts of one item would leave a stale index row.
-                let own = random.random_range(0..(records - number).div_ceil(clients));
-                self.put(own * clients + number, &mut random, true)?;
-                puts += 1;
-            }
-            Ok(puts)
-        };
-        let puts = std::thread::scope(|scope| {
-            let threads = Vec::from_iter((0..clients).map(|it| scope.spawn(move || client(it))));
-            threads.into_iter().map(|it| it.join().expect("no client panics")).sum::<Result<_, _>>()
-        })?;
+        let puts =
+            self.run_clients(bench, seed, |record, random| self.put(record, random, true))?;
         let drain_began = Instant::now();
         self.database.settle()?;
         let drain_seconds = drain_began.elapsed().as_secs_f64();
         Ok(Outcome { puts, drain_seconds, ..Outcome::default() })
     }
+
+    /// Sends Gets for `--duration`. With direct I/O, each of RocksDB's read calls goes to the device.
+    fn gets(&self, bench: &Figures<'_>, seed: u64) -> Result<Gets, Fault> {
+        let calls = || sys::read_calls(std::process::id()).ok_or("cannot read /proc/self/io");
+        let before = calls()?;
+        let count = self.run_clients(bench, seed, |record, _| {
+            self.database.get(&key_of(record))?.map(drop).ok_or("a loaded record is missing".into())
+        })?;
+        Ok(Gets { count: count as f64, failed: 0.0, reads: (calls()? - before) as f64 })
+    }
+
+    /// Repeats `request` on uniform records for `--duration`, with a thread for each client. Returns the count.
+    fn run_clients(
+        &self,
+        bench: &Figures<'_>,
+        seed: u64,
+        request: impl Fn(u64, &mut SmallRng) -> Result<(), Fault> + Sync,
+    ) -> Result<u64, Fault> {
+        let (began, duration, records) = (Instant::now(), bench.duration(), self.data.records);
+        let clients = records.min(bench.args.bench.connections.into());
+        let client = |number: u64| -> Result<u64, Fault> {
+            let (mut random, mut count) = (SmallRng::seed_from_u64(seed << 32 | number), 0);
+            while began.elapsed() < duration {
+                // Each client has its own records, because concurrent Puts of one item would leave a stale index row.
+                let own = random.random_range(0..(records - number).div_ceil(clients));
+                request(own * clients + number, &mut random)?;
+                count += 1;
+            }
+            Ok(count)
+        };
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter((0..clients).map(|it| scope.spawn(move || client(it))));
+            threads.into_iter().map(|it| it.join().expect("no client panics")).sum()
+        })
+    }
 }
 
-/// The changes that replace an item and its index row. The value's first attribute is the index key.
-fn indexed_put<'a>(key: Vec<u8>, old: Option<&[u8]>, new: &'a [u8]) -> Vec<Change<'a>> {
-    let attribute = VALUE_BYTES as usize;
-    let index_key = |value: &[u8]| [b"i", &value[..attribute], &key].concat();
-    let mut changes = Vec::from_iter(old.map(|old| (index_key(old), None)));
-    changes.extend([(index_key(new), Some(&new[attribute..])), (key, Some(new))]);
-    changes
+fn key_of(record: u64) -> Vec<u8> {
+    format!("user{record:020}").into_bytes()
+}
+
+/// The changes that replace an order and its index row. Values are in Forebay's encoding of items, and omit what the
+/// row's key has, so that both stores hold each attribute once per row.
+fn indexed_put(key: Vec<u8>, old: Option<&[u8]>, mut new: Item) -> Result<Vec<Change>, Fault> {
+    let index_key = |item| match ItemRef::validate(item)?.get(ORDER_INDEX_KEY) {
+        Some(ValueRef::S(text)) => Ok([b"i", text.as_bytes(), &key].concat()),
+        _ => Err(Fault::from("an order lacks the index's key")),
+    };
+    let item = new.to_bytes()?;
+    new.0.remove(ORDER_INDEX_KEY);
+    let mut changes = Vec::from_iter(old.map(index_key).transpose()?.map(|old| (old, None)));
+    changes.push((index_key(&item)?, Some(new.to_bytes()?)));
+    changes.push((key, Some(item)));
+    Ok(changes)
 }
 
 #[cfg(test)]
@@ -147,19 +185,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_indexed_put_leaves_one_item_and_one_index_row_of_the_same_size() {
+    fn an_indexed_put_leaves_one_order_and_one_index_row_with_all_its_attributes() {
         let mut rows = BTreeMap::<Vec<u8>, Vec<u8>>::new();
-        for byte in [1, 2, 2, 3] {
-            let (key, new) = (b"user".to_vec(), [byte; 996]);
-            let old = rows.get(&key).cloned();
-            for (key, value) in indexed_put(key, old.as_deref(), &new) {
+        for seed in [1, 2, 2, 3] {
+            let old = rows.get(&b"user"[..]).cloned();
+            for (key, value) in indexed_put(b"user".to_vec(), old.as_deref(), order(seed)).unwrap()
+            {
                 match value {
-                    Some(value) => rows.insert(key, value.to_vec()),
+                    Some(value) => rows.insert(key, value),
                     None => rows.remove(&key),
                 };
             }
-            let found = rows.iter().map(|(key, value)| (key.len() + value.len(), value[0]));
-            assert_eq!(Vec::from_iter(found), [(1001, byte), (1000, byte)]);
+            let found = rows.iter().map(|(key, value)| (key, Item::from(ItemRef::trusted(value))));
+            let [(index_key, row), (_, item)] = Vec::from_iter(found).try_into().unwrap();
+            let customer = str::from_utf8(&index_key[1..index_key.len() - "user".len()]).unwrap();
+            assert_eq!([row.with(ORDER_INDEX_KEY, customer), item], [order(seed), order(seed)]);
         }
+    }
+
+    #[test]
+    fn only_orders_are_compressed_also_in_blob_files() {
+        let variants = [Variant::Plain, Variant::Indexed, Variant::IndexedBlobs];
+        assert_eq!(
+            variants.map(|it| options(32, it).matches("=kLZ4Compression").count()),
+            [0, 1, 2]
+        );
     }
 }

@@ -7,7 +7,7 @@
 //! | replicated-puts | durable puts on three nodes | etcd |
 //! | api | PutItem and GetItem of `forebay dev` | Dynoxide |
 //! | production | rate and cost of signed HTTPS with an index and the archive, beyond the cache | another binary, PostgreSQL |
-//! | put-cost | device bytes and space of that workload's Put, in a steady state | RocksDB, also with blob files |
+//! | put-cost | indexed Puts of orders, in a steady state: device bytes, space, reads per Get | RocksDB with LZ4, also with blob files |
 //! | sparse-puts | small puts beyond memory, in a steady state: rate, device bytes and space | RocksDB |
 //! | transfers, failover | the commands of these names | etcd; none |
 //! | log | throughput of the WAL writer alone | the device at the same batch size and depth |

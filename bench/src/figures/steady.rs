@@ -67,6 +67,31 @@ pub(super) struct Outcome {
     pub(super) fixed_wal_bytes: f64,
 }
 
+/// What a store reports after one window of Gets.
+#[derive(Clone, Copy, Serialize)]
+pub(super) struct Gets {
+    pub(super) count: f64,
+    pub(super) failed: f64,
+    /// Reads from the device, of all replicas.
+    pub(super) reads: f64,
+}
+
+/// The Gets that follow a run's Puts.
+#[derive(Clone, Copy, Serialize)]
+struct GetWindow {
+    #[serde(flatten)]
+    gets: Gets,
+    /// The sum of the replicas, of which one serves each Get.
+    read_bytes: f64,
+}
+
+impl GetWindow {
+    /// Reads and bytes per Get.
+    fn costs(&self) -> [f64; 2] {
+        [self.gets.reads, self.read_bytes].map(|it| quotient(it, self.gets.count))
+    }
+}
+
 /// A stretch of load. Bytes are the mean of the replicas.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Window {
@@ -152,9 +177,26 @@ pub(super) struct Run {
     /// None if the run reached a steady state.
     not_steady: Option<String>,
     windows: Vec<Window>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gets: Option<GetWindow>,
 }
 
 impl Run {
+    /// Sends one window of Gets that warms the cache, and one that counts. `load` sends a window with the given seed.
+    pub(super) fn add_gets(
+        &mut self,
+        replicas: &[(u32, PathBuf)],
+        mut load: impl FnMut(u64) -> Result<Gets, BenchError>,
+    ) -> Result<(), BenchError> {
+        // With the seed of a window of Puts, the Gets would find those items in memory.
+        let seed = self.windows.len() as u64 + 2;
+        load(seed)?;
+        let before = traffic(replicas)?.1;
+        let gets = load(seed + 1)?;
+        self.gets = Some(GetWindow { gets, read_bytes: (traffic(replicas)?.1 - before) as f64 });
+        Ok(())
+    }
+
     fn result(&self) -> Window {
         Window::joined(split(&self.windows).1)
     }
@@ -212,7 +254,7 @@ pub(super) fn run(
             window.failures()
         ));
         if not_steady.is_none() || to_s >= limit_s as f64 {
-            return Ok(Run { store, not_steady, windows });
+            return Ok(Run { store, not_steady, windows, gets: None });
         }
     }
 }
@@ -258,7 +300,7 @@ fn render(data: Data, runs: &[Run]) -> String {
         Table::new(["last third, one replica", "Puts/s", written, read, trees, files, "steady"]);
     let mut notes = String::new();
     let yes_or_no = |is_steady| if is_steady { "yes" } else { "no" }.to_owned();
-    for run @ Run { store, not_steady, windows } in runs {
+    for run @ Run { store, not_steady, windows, .. } in runs {
         let (result, all, (_, last)) = (run.result(), Window::joined(windows), split(windows));
         let [written, read, trees, files] = cells(result.costs());
         let steady = yes_or_no(not_steady.is_none());
@@ -296,7 +338,20 @@ fn render(data: Data, runs: &[Run]) -> String {
         let steady = yes_or_no(ours.not_steady.is_none() && peer.not_steady.is_none());
         table.cells(first.into_iter().chain(ratios).chain([steady]).collect());
     }
-    format!("{}\n{notes}", table.render())
+    format!("{}\n{notes}{}", table.render(), render_gets(runs).unwrap_or_default())
+}
+
+/// None if the measurement has no Gets.
+fn render_gets(runs: &[Run]) -> Option<String> {
+    let mut table =
+        Table::new(["uniform Gets afterwards", "Gets", "failed", "reads/Get", "read/Get"]);
+    for Run { store, gets, .. } in runs {
+        let window @ GetWindow { gets: Gets { count, failed, .. }, .. } = (*gets)?;
+        let [reads, read] = window.costs();
+        let store = (*store).to_owned();
+        table.row([store, whole(count), whole(failed), format!("{reads:.2}"), bytes(read)]);
+    }
+    Some(format!("\n{}", table.render()))
 }
 
 #[cfg(test)]
@@ -345,7 +400,7 @@ mod tests {
     fn the_report_shows_the_last_third_and_marks_failed_puts_and_a_run_that_is_not_steady() {
         let run = |store, last| {
             let windows = [[window(8000.0, 1.5); 3], [window(8000.0, 1.5); 3], [last; 3]].concat();
-            Run { store, not_steady: obstacle(&windows, 100), windows }
+            Run { store, not_steady: obstacle(&windows, 100), windows, gets: None }
         };
         let failing = Window { failed_puts: 2.0, ..window(8000.0, 1.5) };
         let runs = [run("peer", window(4000.0, 3.0)), run("forebay", failing)];
@@ -355,5 +410,15 @@ mod tests {
         assert!(text.contains("|forebay÷peer||2.00|||0.50|no|"), "{text}");
         assert!(text.matches("FailedPuts").count() == 1 && text.contains("Puts:6."), "{text}");
         assert_eq!(text.matches("Notasteadystate").count(), 1, "{text}");
+        assert!(!text.contains("reads/Get"), "{text}");
+    }
+
+    #[test]
+    fn the_report_shows_the_second_window_of_gets_whose_seed_no_puts_had() {
+        let windows = vec![window(8000.0, 1.5); 3];
+        let mut run = Run { store: "forebay", not_steady: None, windows, gets: None };
+        run.add_gets(&[], |seed| Ok(Gets { count: 4.0, failed: 1.0, reads: seed as f64 })).unwrap();
+        let text = render(Data { records: 100, record_bytes: 1.0 }, &[run]).replace(' ', "");
+        assert!(text.contains("|forebay|4|1|1.50|0.0kB|"), "{text}");
     }
 }

@@ -14,6 +14,7 @@ use crate::generator::{Arrivals, Cause, Counters, Interval, Plan, ThreadReport};
 use crate::protocols::TargetUrl;
 use crate::report::outcome::RunOutcome;
 use crate::sys::{self, Hardware};
+use crate::url::Items;
 use crate::workload::{OpKind, Scenario, VALUES_MADE};
 
 /// More of a core than this and the client is the limit.
@@ -127,6 +128,9 @@ pub(crate) fn report(
         value_bytes: args.traffic.value_bytes,
         values_made: match scenario.is_ledger {
             true => "each names its record and its sequence number, and carries a checksum",
+            false if args.traffic.data.target.items == Items::Orders => {
+                "each only seeds a generated order, which is sent in its place"
+            }
             false => VALUES_MADE,
         }
         .to_owned(),

@@ -23,6 +23,7 @@ use crate::report::outcome::{self, RunOutcome};
 use crate::report::raw::RawLogs;
 use crate::report::{html, text};
 use crate::sys;
+use crate::url::Items;
 use crate::workload::{
     LEDGER_VALUE_BYTES_MIN, LedgerKeys, Mixed, OpKind, PhaseSpec, Scenario, Shape, Sizes, Source,
     WorkloadArg,
@@ -186,7 +187,7 @@ fn load_ledger(args: &LoadArgs, sizes: &Sizes) -> Result<Option<(LedgerWriter, u
     if args.traffic.shape.sort_digits > 0 {
         return refuse("a ledger does not support sort keys; omit --sort-digits");
     }
-    LedgerWriter::open(path, &ledger_header(&args.traffic.data)).map(Some)
+    LedgerWriter::open(path, &ledger_header(&args.traffic.data)?).map(Some)
 }
 
 /// The plan of a load of `workers` processes.
@@ -389,7 +390,7 @@ fn run_on<T: Target>(
     let TrafficArgs { records, value_bytes, seed, .. } = args.traffic;
     let value_bytes = value_bytes as usize;
     let outcome = if let Some(path) = &args.ledger {
-        let header = ledger_header(&args.traffic.data);
+        let header = ledger_header(&args.traffic.data)?;
         let (writer, first_seq) = LedgerWriter::open(path, &header)?;
         plan.ledger = Some(writer);
         // Without its only store there is nothing to wait for; a cluster's other nodes go on.
@@ -513,8 +514,12 @@ fn phases(args: &RunArgs, scenario: &Scenario) -> Vec<Phase> {
     warmup.into_iter().chain([phase("measured", args.duration_or(RUN_SECONDS), true)]).collect()
 }
 
-fn ledger_header(data: &DataArgs) -> LedgerHeader {
-    LedgerHeader { key_bytes: data.key_bytes as usize, table: data.table.clone() }
+fn ledger_header(data: &DataArgs) -> Result<LedgerHeader, BenchError> {
+    if data.target.items == Items::Orders {
+        let words = "--ledger: orders cannot be verified; remove ?items=orders from --target";
+        return Err(BenchError::Usage(words.to_owned()));
+    }
+    Ok(LedgerHeader { key_bytes: data.key_bytes as usize, table: data.table.clone() })
 }
 
 /// Whether the target takes keys of this length.

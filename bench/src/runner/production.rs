@@ -14,13 +14,20 @@ pub(crate) const CREATE_TABLE: &str = "tables create usertable --key id:S --part
 pub(crate) const VALUE_BYTES: u64 = 105;
 /// With the key and the attributes' names.
 pub(crate) const ITEM_BYTES: f64 = 1020.0;
+/// The attribute of an order that `put-cost` indexes. It is random, so every Put changes it.
+pub(crate) const ORDER_INDEX_KEY: &str = "customerId";
 /// A node whose WAL gets fewer bytes of entries in a second is not delivering to the index.
 const QUIET_BYTES: f64 = 16_384.0;
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(180);
 
 /// The arguments of `forebay` that create the index `by-fieldN` on the attribute `fieldN`. Items have fields 1 to 8.
 pub(crate) fn create_index(field: u32) -> String {
-    format!("index create usertable by-field{field} --key field{field}:S")
+    create_index_on(&format!("field{field}"))
+}
+
+/// The same for any attribute that is a string.
+pub(crate) fn create_index_on(attribute: &str) -> String {
+    format!("index create usertable by-{attribute} --key {attribute}:S")
 }
 
 /// Waits until the first node, which has a replica of every partition, hardly writes, and its router has the

@@ -13,6 +13,7 @@ use crate::protocols::floor::Floor;
 use crate::protocols::{Scheme, TargetUrl};
 use crate::report::collect::{Progress, Watch};
 use crate::report::outcome::{self, RunOutcome};
+use crate::url::Items;
 use crate::workload::{Mixed, Source, WorkloadName};
 
 /// Operations a second of the stall's check.
@@ -202,7 +203,7 @@ fn measure(
         scheme: Scheme::Floor,
         authority: server.address.to_string(),
         certificates: None,
-        attributes: None,
+        items: Items::Plain,
     };
     let target = Arc::new(Floor::setup(&url, CONNECT_TIMEOUT)?);
     let plan = Plan {

@@ -16,7 +16,8 @@ use crate::fleet::ports::free_address;
 use crate::protocols::dynamodb;
 use crate::runner::observe::poll;
 use crate::runner::production::{
-    CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, create_index, quiet, running_job,
+    CREATE_TABLE, ITEM_BYTES, ORDER_INDEX_KEY, VALUE_BYTES, create_index, create_index_on, quiet,
+    running_job,
 };
 use crate::sys;
 
@@ -32,10 +33,19 @@ pub(super) const CAUSES: [(&str, [&str; 2]); 6] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
+/// What a cluster is loaded with.
+#[derive(Clone, Copy)]
+pub(super) enum Contents {
+    /// The items of `production`.
+    TenAttributes,
+    /// The items of `put-cost`. Its Gets are eventually consistent, so that one replica serves all partitions.
+    Orders,
+}
+
 /// A cluster with its items.
 pub(super) struct Loaded {
     pub(super) cluster: Cluster,
-    /// The arguments that `load` and `run` share.
+    /// The arguments of `run` that describe the table.
     data: String,
 }
 
@@ -44,7 +54,7 @@ pub(super) fn load(
     bench: &mut Figures<'_>,
     name: &'static str,
     place: &Place,
-    nodes: usize,
+    (nodes, contents): (usize, Contents),
     records: &mut Option<u64>,
 ) -> Result<Loaded, BenchError> {
     let (args, api) = (bench.args, free_address()?);
@@ -67,25 +77,26 @@ pub(super) fn load(
     let records =
         records.get_or_insert((args.times_cache * memory_bytes / ITEM_BYTES).ceil() as u64);
     let core = args.bench.client_core.map(|core| format!(" --core {core}")).unwrap_or_default();
+    let (items, index, reads) = match contents {
+        Contents::TenAttributes => ("attributes=10", create_index(1), ""),
+        Contents::Orders => ("items=orders", create_index_on(ORDER_INDEX_KEY), " --eventual"),
+    };
     let data = format!(
-        "--target dynamodb+https://{api}?attributes=10 --ca-file {certificates}/authority.pem --records {records} \
+        "--target dynamodb+https://{api}?{items} --ca-file {certificates}/authority.pem --records {records} \
          --value-bytes {VALUE_BYTES} --connections {} --depth 1{core}",
         args.bench.connections
     );
     let load = format!("load {data}");
-    let own = [
-        format!("forebay {CREATE_TABLE}"),
-        contest::shown(&load),
-        format!("forebay {}", create_index(1)),
-    ];
+    let own =
+        [format!("forebay {CREATE_TABLE}"), contest::shown(&load), format!("forebay {index}")];
     bench.say_commands(cluster.commands().iter().chain(&own));
     bench.runner.log(&format!("{name}: loading {records} items"));
     contest::load(&load)?;
     bench.runner.log(&format!("{name}: backfilling the index"));
-    cluster.client(&create_index(1))?;
+    cluster.client(&index)?;
     quiet(&cluster)?;
     bench.runner.log(&format!("{name}: waiting for its jobs"));
-    let loaded = Loaded { cluster, data };
+    let loaded = Loaded { cluster, data: data + reads };
     loaded.settle().map(|()| loaded)
 }
 

@@ -118,7 +118,8 @@ fn load_all(bench: &mut Figures<'_>) -> Result<Vec<Store>, BenchError> {
     let control = args.against.as_ref().map(|it| ((CONTROL, 3), place.of_program(it)));
     let (mut stores, mut records, mut tls) = (Vec::new(), None, None);
     for ((name, nodes), place) in control.into_iter().chain(ours) {
-        let loaded = forebay::load(bench, name, &place, nodes, &mut records)?;
+        let shape = (nodes, forebay::Contents::TenAttributes);
+        let loaded = forebay::load(bench, name, &place, shape, &mut records)?;
         // pgbench encrypts, but does not verify the server's certificate.
         tls = loaded.cluster.certificates().map(|dir| ["n1.pem", "n1.key"].map(|it| dir.join(it)));
         let connections = vec![args.bench.connections];

@@ -9,7 +9,8 @@
 //! the wire: a third more bytes, which is part of what this API costs). Gets are strongly consistent
 //! unless told otherwise. A scan is a `Scan` that starts behind the record; where records have a sort
 //! key it is a `Query`, since nobody who knows the partition key would scan. With `?attributes=N` in
-//! the URL, random texts `field1`, `field2`, … of the value's length make up N attributes.
+//! the URL, random texts `field1`, `field2`, … of the value's length make up N attributes. With
+//! `?items=orders`, a generated order takes the value's place.
 //!
 //! HTTP/1.1 answers one request at a time, and pipelining is not something that endpoints promise.
 //! So with a depth of more than one the rest waits in the connection's queue, as it would in an
@@ -31,9 +32,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use forebay_core::item::ItemRef;
 use forebay_dynamodb::auth::{Secret, Signer, SigningCache};
 use forebay_launcher::http;
 use forebay_net::machine::SendBuf;
+use forebay_storage::testing::order;
 use serde::Deserialize;
 
 use super::{
@@ -41,6 +44,7 @@ use super::{
     TargetUrl, split_key,
 };
 use crate::error::BenchError;
+use crate::url::Items;
 
 /// A page of a Query has at most 1 MB of items, and a third more in base64.
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -102,8 +106,7 @@ struct Endpoint {
     /// As a JSON string, quotes included.
     table: String,
     sort_digits: usize,
-    /// Text attributes besides the key and the value.
-    fields: u8,
+    items: Items,
     consistent: bool,
 }
 
@@ -147,7 +150,7 @@ impl DynamoDb {
             credentials,
             table: serde_json::to_string(setup.table).expect("a string is JSON"),
             sort_digits: setup.sort_digits,
-            fields: url.attributes.map_or(0, |all| all - 2 - u8::from(setup.sort_digits > 0)),
+            items: url.items,
             consistent: setup.consistent,
         };
         let stream = TcpStream::connect_timeout(&address, setup.timeout)
@@ -271,12 +274,19 @@ impl DynamoDbCodec {
             Request::Put { value, .. } | Request::PutExisting { value, .. } => {
                 push(&[b",\"Item\":{"]);
                 key_fields(&mut push);
-                push(&[b",\"v\":{\"B\":\""]);
-                let from = body.len();
-                body.resize(from + value.len().div_ceil(3) * 4, 0);
-                BASE64.encode_slice(value, &mut body[from..]).expect("the length is base64's");
-                body.extend_from_slice(b"\"}");
-                write_fields(self.endpoint.fields, request.key(), value, body);
+                match self.endpoint.items {
+                    Items::Plain => write_value(value, body),
+                    Items::Attributes(all) => {
+                        write_value(value, body);
+                        write_fields(
+                            all - 2 - u8::from(*sort_digits > 0),
+                            request.key(),
+                            value,
+                            body,
+                        );
+                    }
+                    Items::Orders => write_order(seed_of(request.key(), value), body),
+                }
                 body.push(b'}');
                 if let Request::PutExisting { .. } = request {
                     body.extend_from_slice(b",\"ConditionExpression\":\"attribute_exists(id)\"");
@@ -327,12 +337,31 @@ impl DynamoDbCodec {
     }
 }
 
+/// Appends the attribute `v`.
+fn write_value(value: &[u8], body: &mut Vec<u8>) {
+    body.extend_from_slice(b",\"v\":{\"B\":\"");
+    let from = body.len();
+    body.resize(from + value.len().div_ceil(3) * 4, 0);
+    BASE64.encode_slice(value, &mut body[from..]).expect("the length is base64's");
+    body.extend_from_slice(b"\"}");
+}
+
+/// Values repeat, so the seed of generated attributes depends on the key too.
+fn seed_of(key: &[u8], value: &[u8]) -> u64 {
+    u64::from(crc32fast::hash(key)) << 32 | u64::from(crc32fast::hash(value))
+}
+
+/// Appends the attributes of an order.
+fn write_order(seed: u64, body: &mut Vec<u8>) {
+    let item = order(seed).to_bytes().expect("an order is a valid item");
+    let object = forebay_dynamodb::item_to_json(ItemRef::trusted(&item));
+    body.push(b',');
+    body.extend_from_slice(&object.as_bytes()[1..object.len() - 1]);
+}
+
 /// Appends text attributes that depend on the key and the value.
 fn write_fields(count: u8, key: &[u8], value: &[u8], body: &mut Vec<u8>) {
-    if count == 0 {
-        return;
-    }
-    let mut state = u64::from(crc32fast::hash(key)) << 32 | u64::from(crc32fast::hash(value));
+    let mut state = seed_of(key, value);
     for number in 1..=count {
         write!(body, r#","field{number}":{{"S":""#).expect("writing to memory succeeds");
         let end = body.len() + value.len();

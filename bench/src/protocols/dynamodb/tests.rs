@@ -10,7 +10,7 @@ fn endpoint(sort_digits: usize) -> Endpoint {
         credentials,
         table: "\"t\"".to_owned(),
         sort_digits,
-        fields: 0,
+        items: Items::Plain,
         consistent: true,
     }
 }
@@ -73,14 +73,31 @@ fn bodies_are_those_of_the_api() {
 #[test]
 fn further_attributes_have_the_values_length_and_change_with_it() {
     let [first, second] = [[1; 105], [2; 105]].map(|value| {
-        let (codec, mut body) =
-            (DynamoDbCodec::new(Endpoint { fields: 8, ..endpoint(0) }), Vec::new());
+        let (codec, mut body) = (
+            DynamoDbCodec::new(Endpoint { items: Items::Attributes(10), ..endpoint(0) }),
+            Vec::new(),
+        );
         codec.write_body(Request::Put { key: b"user1", value: &value }, &mut body);
         serde_json::from_slice::<serde_json::Value>(&body).unwrap()["Item"].take()
     });
     assert_eq!(first.as_object().unwrap().len(), 10);
     assert_eq!(first["field8"]["S"].as_str().unwrap().len(), 105);
     assert!(first["field1"] != second["field1"] && first["field1"] != first["field2"]);
+}
+
+#[test]
+fn a_put_of_orders_sends_the_key_and_a_generated_order_that_changes_with_the_value() {
+    let [first, second] = [[1; 8], [2; 8]].map(|value| {
+        let codec = DynamoDbCodec::new(Endpoint { items: Items::Orders, ..endpoint(0) });
+        let mut body = Vec::new();
+        codec.write_body(Request::Put { key: b"user1", value: &value }, &mut body);
+        let item = serde_json::from_slice::<serde_json::Value>(&body).unwrap()["Item"].take();
+        let expected = order(seed_of(b"user1", &value)).with("id", "user1").to_bytes().unwrap();
+        let expected = forebay_dynamodb::item_to_json(ItemRef::trusted(&expected));
+        assert_eq!(item, serde_json::from_str::<serde_json::Value>(&expected).unwrap());
+        item
+    });
+    assert_ne!(first["customerId"], second["customerId"]);
 }
 
 fn answer(status: &str, body: &str) -> Vec<u8> {
