@@ -15,7 +15,7 @@
 //! replaced returns to the queue.
 //!
 //! A leaf has a chance if a second request has used it, if it was read and is still unused, if a write has used it and
-//! a merge will therefore need it, or if it replaces a leaf that was in repeated use.
+//! a merge will therefore need it, or if it replaces a [reused](PageCache::is_reused) leaf.
 //!
 //! Left out: full scan resistance. A scan of more than twice the cache clears it of leaves that no request uses
 //! meanwhile.

@@ -152,13 +152,13 @@ fn assert_reads<R: FnMut() -> usize>(rows: impl Fn() -> R, cases: &[(&[Request],
 
 #[test]
 fn popular_leaves_stay_cached_under_zipfs_law_with_and_without_puts() {
-    // Release 0.5.0, which has no probation: 0.838, 1.177 and 0.962.
+    // Without probation: 0.838, 1.177 and 0.962.
     assert_reads(zipfian, &[(&[Get], 0.75), (&[Get, Put], 0.95), (&[Get, BlindPut], 0.9)]);
 }
 
 #[test]
 fn a_querys_leaves_displace_no_interior_pages_and_a_puts_leaf_stays_for_the_merge() {
-    // Release 0.5.0: 13.5 and 1.73.
+    // Without probation: 13.5 and 1.73.
     assert_reads(|| uniform(0..ROWS), &[(&[Query], 11.0), (&[Put], 1.4)]);
 }
 

@@ -67,14 +67,14 @@ fn measure(load: Load) -> Cost {
     }
 }
 
-// The limits refer to release 0.5.0, which split these leaves evenly.
+// The limits refer to the results of even splits.
 
 #[test]
 fn appends_leave_full_leaves_behind_and_write_no_more_pages() {
     let small = measure(APPENDS);
     let large = measure(Load { rows: 60, row_bytes: 850, rows_per_checkpoint: 1, ..APPENDS });
     println!("200 B: {small:.3?}\n850 B: {large:.3?}");
-    // Before: 0.567 and 0.487.
+    // Even splits: 0.567 and 0.487.
     assert!(small.live_fill > 0.88 && large.live_fill > 0.85);
     assert!(small.pages_per_row < 0.565 && large.pages_per_row < 1.148);
 }
