@@ -1,9 +1,9 @@
 //! The archive and a stream read the same rows, each at its own pace.
 
 use forebay_core::changes::rows::{RowKey, feed_key, queue_key};
-use forebay_core::changes::{BaseConfig, Config, Limits, QueueStatus, Record};
+use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus, Record};
 use forebay_core::message::{ChangeReply, ChangeRequest, LogRead, PartitionRequest};
-use forebay_core::table::{Stream, StreamView, from_json, to_json};
+use forebay_core::table::{Index, Projected, Stream, StreamView, from_json, to_json};
 use forebay_storage::store::Read;
 
 use super::*;
@@ -17,14 +17,19 @@ impl Rig {
     }
 
     fn enable_stream(&mut self) {
+        let stream = Stream { created: 1, view: StreamView::NewImage, disabled: None };
+        self.configure(Vec::new(), Some(stream));
+    }
+
+    fn configure(&mut self, indexes: Vec<IndexTarget>, stream: Option<Stream>) {
         let config = Config::Base(Box::new(BaseConfig {
             revision: 1,
             schema: self.table.schema.clone(),
             hash_seed: self.table.hash_seed,
-            indexes: Vec::new(),
+            indexes,
             ttl_attribute: None,
-            stream: Some(Stream { created: 1, view: StreamView::NewImage, disabled: None }),
-            stream_table: Some(9),
+            stream,
+            stream_table: stream.map(|_| 9),
             regions: None,
             limits: Limits { lag_micros: u64::MAX, ..Limits::default() },
         }));
@@ -156,6 +161,29 @@ fn both_consumers_get_every_write_through_power_cuts_whichever_is_behind() {
                 rig.trim(archived.head.unwrap().position - 5);
             }
         }
+    }
+}
+
+#[test]
+fn only_the_archive_gets_the_changes_that_alter_no_index() {
+    let (mut rig, mut archived) = (Rig::new(6), Replayed::default());
+    let (name, schema) = ("keys".to_owned(), rig.table.schema.clone().into());
+    let projected = Projected::KeysOnly;
+    let index = Index { name, schema, projected, is_local: false, declared_capacity: None };
+    rig.configure(vec![IndexTarget { index, table: 9, backfill: 0 }], None);
+    rig.command(FeedCommand::Begin { budget_bytes: BUDGET_BYTES });
+    (0..150).for_each(|number| rig.write(number, Some(20)));
+    let queued = rig.rows(queue_key);
+    assert!(queued.len() >= 150, "each new item is queued");
+    (0..150).for_each(|number| rig.write(number, Some(30)));
+    assert_eq!(rig.rows(queue_key), queued);
+    // Shared rows and the archive's own rows now alternate.
+    for round in 0..6 {
+        rig.write_randomly(60);
+        rig.restart(Sim::after_power_cut);
+        rig.replay(&mut archived);
+        assert!(archived.items == rig.items, "round {round}");
+        rig.trim(archived.head.unwrap().position - 5);
     }
 }
 
