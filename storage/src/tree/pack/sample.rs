@@ -1,11 +1,12 @@
 //! Trains a dictionary on a sample of a merge's items.
 //!
 //! zstd's own trainer would block the shard for too long, and would copy strings that only one item has. Here, a
-//! string is a candidate if each of its windows of eight bytes occurs under several partition keys. The candidates are
-//! chosen greedily by the windows that they add, as in Liao, Petri, Moffat and Wirth, "Effective construction of
+//! string is a candidate only if all of it occurs under several partition keys. The candidates are chosen greedily by
+//! the windows of eight bytes that they add, as in Liao, Petri, Moffat and Wirth, "Effective construction of
 //! relative Lempel-Ziv dictionaries" (WWW 2016). zstd then adds its entropy tables.
 
 use std::collections::{BinaryHeap, HashMap};
+use std::iter::successors;
 use std::ops::Range;
 
 use forebay_core::key::KEY_HASH_BYTES;
@@ -19,7 +20,9 @@ const DICTIONARY_BYTES_MAX: usize = 15 << 10;
 /// The entropy tables take less.
 const TABLES_BYTES: usize = 256;
 /// **Rule (dictionary privacy).** A string must occur under so many partition keys.
-const PARTITION_KEYS_MIN: u32 = 4;
+const PARTITION_KEYS_MIN: usize = 4;
+/// A string is compared with so many earlier ones that begin like it.
+const COMPARED_MAX: usize = 8;
 const WINDOW_BYTES: usize = 8;
 const STRING_BYTES_MAX: usize = 256;
 /// An item adds no more to the sample.
@@ -50,6 +53,53 @@ struct Items {
 impl Items {
     fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
         self.lengths.iter().scan(0, |end, length| Some(std::mem::replace(end, *end + length)..*end))
+    }
+}
+
+/// The windows of some items, by their offsets.
+struct Windows {
+    /// Equal windows have equal numbers. Number 0 stands for those that cross an item's end.
+    numbers: Vec<u32>,
+    /// The offset of an equal window under the last partition key before this one that has it.
+    earlier: Vec<Option<u32>>,
+    /// By number: the partition keys that have the window.
+    counts: Vec<u32>,
+}
+
+impl Windows {
+    fn of(items: &Items, collections: &[u32]) -> Windows {
+        let length = items.bytes.len();
+        let mut all =
+            Windows { numbers: vec![0; length], earlier: vec![None; length], counts: vec![0] };
+        // For each window: its number, its last partition key, and its offsets under that and under the one before.
+        let mut known = HashMap::with_capacity(length);
+        for (item, &collection) in items.ranges().zip(collections) {
+            for (at, text) in (item.start..).zip(items.bytes[item].windows(WINDOW_BYTES)) {
+                let (number, last_collection, last, earlier) =
+                    known.entry(u64_at(text, 0)).or_insert_with(|| {
+                        all.counts.push(0);
+                        (all.counts.len() as u32 - 1, 0, None, None)
+                    });
+                if *last_collection != collection {
+                    (*last_collection, *earlier) = (collection, last.replace(at as u32));
+                    all.counts[*number as usize] += 1;
+                }
+                (all.numbers[at], all.earlier[at]) = (*number, *earlier);
+            }
+        }
+        all
+    }
+
+    /// How many windows from `at` on form a string that enough other partition keys have too, all of it.
+    fn shared_from(&self, at: usize) -> usize {
+        let next = |at: &usize| self.earlier[*at].map(|it| it as usize);
+        let mut lengths = [0; COMPARED_MAX];
+        for (length, other) in lengths.iter_mut().zip(successors(next(&at), next)) {
+            let pairs = self.numbers[at..].iter().zip(&self.numbers[other..]);
+            *length = pairs.take(STRING_BYTES_MAX).take_while(|(a, b)| a == b && **a > 0).count();
+        }
+        lengths.sort_unstable();
+        lengths[COMPARED_MAX - (PARTITION_KEYS_MIN - 1)]
     }
 }
 
@@ -113,42 +163,17 @@ impl Sample {
         sizes.sum()
     }
 
-    /// Numbers the distinct windows. Returns the number of the window at each offset, and each number's count of
-    /// partition keys. Number 0 stands for the windows that cross an item's end.
-    fn count_windows(&self) -> (Vec<u32>, Vec<u32>) {
-        let bytes = &self.training.bytes;
-        let mut numbers = HashMap::with_capacity(bytes.len());
-        let (mut windows, mut counts, mut last_collection) =
-            (vec![0; bytes.len()], vec![0], vec![0]);
-        for (item, collection) in self.training.ranges().zip(&self.collections) {
-            for (window, text) in
-                windows[item.clone()].iter_mut().zip(bytes[item].windows(WINDOW_BYTES))
-            {
-                *window = *numbers.entry(u64_at(text, 0)).or_insert_with(|| {
-                    counts.push(0);
-                    last_collection.push(0);
-                    counts.len() as u32 - 1
-                });
-                let number = *window as usize;
-                counts[number] += u32::from(last_collection[number] != *collection);
-                last_collection[number] = *collection;
-            }
-        }
-        (windows, counts)
-    }
-
     /// The dictionary's content. The best strings are last, where offsets are shortest.
     fn shared_strings(&self) -> Vec<u8> {
-        let (windows, mut counts) = self.count_windows();
+        let index = Windows::of(&self.training, &self.collections);
+        let (windows, mut counts) = (&index.numbers, index.counts.clone());
         let gain = |counts: &[u32], run: &Range<usize>| {
             let sum: u32 = windows[run.clone()].iter().map(|it| counts[*it as usize]).sum();
             16 * sum as usize / (run.len() + 2 * WINDOW_BYTES)
         };
-        let is_shared = |window: &u32| counts[*window as usize] >= PARTITION_KEYS_MIN;
         let (mut candidates, mut at) = (BinaryHeap::new(), 0);
         while at < windows.len() {
-            let shared = windows[at..].iter().take(STRING_BYTES_MAX).take_while(|it| is_shared(it));
-            let run = at..at + shared.count();
+            let run = at..at + index.shared_from(at);
             at = run.end.max(at + 1);
             candidates.extend((!run.is_empty()).then(|| (gain(&counts, &run), run.start, run.end)));
         }

@@ -163,6 +163,19 @@ fn a_dictionary_has_no_string_of_fewer_than_four_partition_keys() {
 }
 
 #[test]
+fn a_dictionary_has_no_rare_combination_of_common_values() {
+    let rows = Vec::from_iter((0..1_500).map(|number| {
+        let mut random = SimRandom::new(number);
+        let fields = ["city", "diagnosis", "firstName", "lastName"].map(|name| {
+            format!("{name:>12}={:07x}", SimRandom::new(random.bits() % 40).bits() >> 36)
+        });
+        (key_of(random.bits(), "absent", ""), fields.concat().into_bytes())
+    }));
+    let dictionary = train(0, rows.iter().cloned()).unwrap();
+    assert!(rows.iter().all(|(_, item)| memchr::memmem::find(dictionary.bytes(), item).is_none()));
+}
+
+#[test]
 fn random_values_get_no_dictionary_and_are_seldom_tried() {
     let row = |number: usize| {
         let mut random = SimRandom::new(number as u64);
