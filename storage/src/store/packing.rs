@@ -36,7 +36,7 @@ const REPLICA_DICTIONARIES_MAX: usize = 15;
 const DICTIONARY_MEMORY_BYTES: usize = 58 << 10;
 /// A shard's dictionaries take at most this part of the cache's size, but any shard may have [`SHARD_DICTIONARIES_MIN`].
 const CACHE_PART: usize = 64;
-const SHARD_DICTIONARIES_MIN: usize = 16;
+const SHARD_DICTIONARIES_MIN: usize = 32;
 /// Admission reserves no space for dictionaries, so the standing reserve must hold those of one checkpoint.
 const UNSTORED_MAX: usize = 8;
 
@@ -91,8 +91,10 @@ impl Packing {
     ) {
         let Some(from_bytes) = self.from_bytes else { return };
         packer.set_dictionary(replica.list.last().cloned());
+        // Half of the shard's limit is kept for first dictionaries, which save the most.
+        let count_max = if replica.list.is_empty() { self.count_max } else { self.count_max / 2 };
         if replica.list.len() < REPLICA_DICTIONARIES_MAX
-            && self.dictionaries.by_number.len() < self.count_max
+            && self.dictionaries.by_number.len() < count_max
             && self.unstored.len() < UNSTORED_MAX
             && !is_disk_full
         {
