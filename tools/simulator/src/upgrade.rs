@@ -65,6 +65,11 @@ pub(super) fn who_is_old(nodes: &[Node]) -> Option<String> {
 impl World {
     /// Once a second.
     pub(super) fn finish_upgrade(&mut self) {
+        if self.upgrade.as_ref().is_some_and(|it| self.now < it.from) {
+            let mut stores = self.nodes.iter().filter_map(|it| Some(it.shard.as_ref()?.store()));
+            let may_roll_back = stores.all(|it| it.pages.dictionaries().is_empty());
+            assert!(may_roll_back, "a node packs items before the upgrade is finished");
+        }
         if self.upgrade.as_ref().is_none_or(|it| self.now < it.from) {
             return;
         }

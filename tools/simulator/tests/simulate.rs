@@ -34,6 +34,15 @@ fn replicas_with_different_dictionaries_agree_through_splits_and_snapshots() {
 }
 
 #[test]
+fn packed_items_survive_rebuilds_full_disks_and_the_loss_of_a_quorum() {
+    let rebuilds = |seed| Options { rebuilds: true, ..runs::mixed(seed) };
+    for kind in [rebuilds, runs::full_disks, runs::losses] {
+        let runs = (0..8).map(|seed| Options { packing: true, ..kind(seed) });
+        clean_until((1, 4), runs, |all| sum(all, |it| it.items_decoded) > 0);
+    }
+}
+
+#[test]
 fn drives_fail_return_and_are_replaced_without_a_lost_write() {
     clean_until((1, 4), [8, 0, 1, 5].map(runs::drives), |all| {
         all.iter().any(|it| it.drives_replaced > 0)

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `shell` | the node in memory that the tests drive |
 //! | `operations` | what every request does |
+//! | `packed` | reads of packed items |
 //! | `refusals` | what bad requests and bad bytes get |
 //! | `released_phrases` | the wording that released binaries match in error messages |
 //! | `rights`, `audit` | who may send what; the audit log |
@@ -50,6 +51,7 @@ mod metering;
 mod moves;
 mod operations;
 mod overload;
+mod packed;
 mod refusals;
 mod released_phrases;
 mod replies;

@@ -148,6 +148,12 @@ impl Dictionaries {
         }
     }
 
+    /// Whether there is no dictionary.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.by_number.is_empty()
+    }
+
     /// How many items were decoded.
     #[must_use]
     pub fn decoded(&self) -> u64 {
