@@ -287,7 +287,10 @@ fn orders_are_loaded_and_read_but_a_ledger_of_them_is_refused() {
     };
     succeeds(&on_orders("load"));
     let items = endpoint.items.lock().unwrap().clone();
-    assert_eq!(BTreeSet::from_iter(items.values().map(|it| it["customerId"].as_str())).len(), 50);
+    assert_eq!(
+        BTreeSet::from_iter(items.values().map(|it| it["customerId"]["S"].as_str())).len(),
+        50
+    );
     succeeds(&on_orders(&format!("run --workload gets --duration 1 --warmup 0 {}", pace())));
     for args in ["load --ledger ledger", "run --workload ledger --ledger ledger"] {
         assert!(fails(&on_orders(args), 2).contains("orders cannot be verified"));
