@@ -67,6 +67,7 @@ each_alone! {
     partition,
     log,
     page,
+    packed,
     superblock,
     marks,
     space,

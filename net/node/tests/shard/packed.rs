@@ -2,6 +2,7 @@
 
 use forebay_core::expression::{ConditionExpression, Path};
 use forebay_core::message::{PageBudget, PageContent, QueryRequest};
+use forebay_core::time::Nanos;
 use forebay_storage::testing::order;
 
 use crate::requests::*;
@@ -9,7 +10,8 @@ use crate::shell::{Reply, Sim, SimConfig};
 
 #[test]
 fn packed_items_are_read_and_charged_like_plain_ones_and_counted_without_decoding() {
-    let mut sim = Sim::new(SimConfig::LARGE, 1);
+    let checkpoint_interval_nanos = 600 * Nanos::PER_SECOND;
+    let mut sim = Sim::new(SimConfig { checkpoint_interval_nanos, ..SimConfig::LARGE }, 1);
     let table = sim.create_table("orders", Some(b'S'), 1).id.0;
     let client = sim.connect(0);
     let write = |sim: &mut Sim, pk: &str, number: u64| {
@@ -19,6 +21,7 @@ fn packed_items_are_read_and_charged_like_plain_ones_and_counted_without_decodin
     let checkpoint = |sim: &mut Sim| {
         let number = |sim: &Sim| sim.hosts[0].shard.store().stats().checkpoint_number;
         let before = number(sim);
+        sim.now = sim.now + checkpoint_interval_nanos;
         while number(sim) == before {
             sim.steps(100);
         }
@@ -27,27 +30,30 @@ fn packed_items_are_read_and_charged_like_plain_ones_and_counted_without_decodin
     checkpoint(&mut sim);
     (0..40).for_each(|number| write(&mut sim, "ada", number));
 
-    let (ada, one) = (key("ada"), key_with("ada", "order 7"));
+    let one = key_with("ada", "order 7");
     let has_customer = || ConditionExpression::exists(Path::attribute("customerId")).compile().ok();
     let read = |sim: &mut Sim| {
         let decoded = |sim: &Sim| sim.hosts[0].shard.store().pages.dictionaries().decoded();
         let count = PageBudget { content: PageContent::Count, ..PageBudget::default() };
         let before = decoded(sim);
-        let counted = sim.call_within(client, count, &query(table, &ada));
+        let counted = sim.call_within(client, count, &query(table, b"ada"));
         assert_eq!(decoded(sim), before);
         let replies = [
             sim.call_asking(client, &get(table, &one)),
-            sim.call_asking(client, &query(table, &ada)),
+            sim.call_asking(client, &query(table, b"ada")),
             sim.call_asking(
                 client,
-                &QueryRequest { limit: 9, descending: true, ..query(table, &ada) },
+                &QueryRequest { limit: 9, descending: true, ..query(table, b"ada") },
             ),
-            sim.call_asking(client, &QueryRequest { filter: has_customer(), ..query(table, &ada) }),
+            sim.call_asking(
+                client,
+                &QueryRequest { filter: has_customer(), ..query(table, b"ada") },
+            ),
         ];
         ((counted, replies), decoded(sim) - before)
     };
     let (plain, decoded) = read(&mut sim);
-    assert!(matches!(plain.0, Reply::Counted(40, _)) && decoded == 0);
+    assert!(matches!(plain.0, Reply::Counted(40, _)) && decoded == 0, "{:?} {decoded}", plain.0);
     checkpoint(&mut sim);
     assert_eq!(read(&mut sim), (plain, 1 + 40 + 9 + 40));
 }
