@@ -47,9 +47,11 @@ async fn batches_of_the_largest_items_take_no_more_memory_than_is_configured() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn nor_do_batches_of_a_thousand() {
-    for mib in [32, 512] {
+    // With 512 MiB the node has the fast heap, for which `forebay check` counts 96 MiB a shard.
+    for (mib, heap_mib) in [(32, 0), (512, 96)] {
         let Some(dir) = scratch() else { return };
-        batches_stay_within(mib * MIB + CONSTANT_BYTES, &config(dir.path(), mib), 1000).await;
+        let bound_bytes = (mib + heap_mib) * MIB + CONSTANT_BYTES;
+        batches_stay_within(bound_bytes, &config(dir.path(), mib), 1000).await;
     }
 }
 

@@ -23,10 +23,10 @@ const VARIABLE: &str = "GLIBC_TUNABLES";
 /// which would otherwise exec itself forever.
 const STARTED_AGAIN: &str = "FOREBAY_STARTED_AGAIN";
 /// Huge pages, and a heap that grows by steps of many of them, as address space that costs nothing until it is
-/// touched: with steps of 4 or 16 MiB twice as much of the process lay in 4 KiB pages. Buffers of large requests get
-/// mappings of their own, which go when they are freed: in the heap, batches of the largest items took 110 MiB
-/// beyond 512 MiB configured.
-const TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=262144:\
+/// touched: with steps of 4 or 16 MiB twice as much of the process lay in 4 KiB pages. Buffers for one item or one
+/// page of items are in the heap, so that the next request reuses them without page faults. Those of 2 MiB or more,
+/// such as a batch's body, get mappings of their own, which go when they are freed.
+const TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=2097152:\
                         glibc.malloc.top_pad=33554432";
 
 /// The `top_pad` above. Each thread's heap keeps up to so much that was freed.
