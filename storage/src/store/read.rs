@@ -152,15 +152,14 @@ impl Store {
     /// Reads the chosen item under the encoded `key`. A packed item is decoded into `buffer`.
     #[must_use]
     pub fn get<'a>(&'a self, group: GroupOrdinal, key: &[u8], buffer: &'a mut Vec<u8>) -> Read<'a> {
-        let lookup = self.look_up(group, key, KeyHash::of(self.groups.in_overlay(group), key));
+        let lookup = self.memtable.look_up(self.groups.tree(group), self.pages.cache(), key);
         self.pages.resolve((group, key), lookup, buffer, &self.groups)
     }
 
     /// Like [`Store::get`], for a reserved row. Those are never packed.
     #[must_use]
     pub fn get_reserved(&self, group: GroupOrdinal, key: &RowKey) -> Read<'_> {
-        let value = match self.look_up(group, key, KeyHash::of(self.groups.in_overlay(group), key))
-        {
+        let value = match self.memtable.look_up(self.groups.tree(group), self.pages.cache(), key) {
             Lookup::Found(row) => return Read::Item(row),
             Lookup::Absent => return Read::Absent,
             Lookup::Missing(page) => Err(page),
@@ -177,19 +176,12 @@ impl Store {
     /// The page that [`Store::get`] would wait for. Decodes nothing.
     #[must_use]
     pub fn page_to_fetch(&self, group: GroupOrdinal, key: &[u8]) -> Option<PageRef> {
-        let page = match self.look_up(group, key, KeyHash::of(self.groups.in_overlay(group), key)) {
+        let page = match self.memtable.look_up(self.groups.tree(group), self.pages.cache(), key) {
             Lookup::Missing(page) => page,
             Lookup::FoundOverflow(at) if self.pages.cache().get(&at.page).is_none() => at.page,
             _ => return None,
         };
         (!self.pages.is_unreadable(page)).then_some(page)
-    }
-
-    /// The chosen item under `key`, if it has not been merged into the tree yet. Touches no page.
-    #[must_use]
-    pub fn get_unmerged(&self, group: GroupOrdinal, key: &[u8]) -> Option<&[u8]> {
-        let number = self.groups.in_overlay(group);
-        self.memtable.overlay().get(number, key, KeyHash::of(number, key))?.item
     }
 
     /// Reads up to [`TOGETHER_MAX`] chosen items with overlapping cache misses. `reads[i]` is the result of
@@ -232,14 +224,6 @@ impl Store {
         }
     }
 
-    #[inline]
-    fn look_up(&self, group: GroupOrdinal, key: &[u8], hash: KeyHash) -> Lookup<'_> {
-        if let Some(entry) = self.memtable.overlay().get(self.groups.in_overlay(group), key, hash) {
-            return entry.item.map_or(Lookup::Absent, Lookup::Found);
-        }
-        walk::lookup(self.pages.cache(), &self.groups.get(group).tree, key)
-    }
-
     /// Copies the newest item under `key`, chosen or in flight, to the end of `item`.
     pub fn current(&mut self, group: GroupOrdinal, key: &[u8], item: &mut Vec<u8>) -> Current {
         let number = self.groups.in_overlay(group);
@@ -255,7 +239,9 @@ impl Store {
             };
         }
         let (cache, mut buffer) = (self.pages.cache(), Vec::new());
-        let lookup = cache.before_write(|| self.look_up(group, key, hash));
+        let lookup = cache.before_write(|| {
+            self.memtable.look_up_hashed(self.groups.tree(group), cache, key, hash)
+        });
         if let Lookup::FoundPacked(entry) = lookup {
             let packed = PackedItem { entry, key, source: &(group, &self.pages, &self.groups) };
             let unpacked = packed.append_to(item);

@@ -41,7 +41,7 @@ use super::{
 use crate::cache::PageCache;
 use crate::overlay::{EntryRef, InFlight, KeyHash, Overlay, Staged};
 use crate::space::Runs;
-use crate::tree::walk::{Cursor, Step, TOGETHER_MAX};
+use crate::tree::walk::{Cursor, Lookup, Step, TOGETHER_MAX, lookup};
 use crate::tree::{PageRef, TreeRef, Value};
 
 pub(super) use staged::{Chain, Part, StagedEntries, StagedEntry};
@@ -403,6 +403,38 @@ impl Memtable {
     /// Removes the group's entries from the overlay.
     pub(super) fn drop_entries(&mut self, group: GroupOrdinal, groups: &Groups) {
         groups.drop_entries(group, &mut self.overlay);
+    }
+
+    /// The chosen item under `key`, if it has not been merged into the tree yet. Touches no page.
+    #[must_use]
+    pub fn unmerged(&self, group: GroupOrdinal, key: &[u8], groups: &Groups) -> Option<&[u8]> {
+        let number = groups.in_overlay(group);
+        self.overlay.get(number, key, KeyHash::of(number, key))?.item
+    }
+
+    /// Looks for the chosen item in the overlay, and then in the tree.
+    #[inline]
+    pub(super) fn look_up<'a>(
+        &'a self,
+        tree: (u32, &TreeRef),
+        cache: &'a PageCache,
+        key: &[u8],
+    ) -> Lookup<'a> {
+        self.look_up_hashed(tree, cache, key, KeyHash::of(tree.0, key))
+    }
+
+    #[inline]
+    pub(super) fn look_up_hashed<'a>(
+        &'a self,
+        (number, tree): (u32, &TreeRef),
+        cache: &'a PageCache,
+        key: &[u8],
+        hash: KeyHash,
+    ) -> Lookup<'a> {
+        match self.overlay.get(number, key, hash) {
+            Some(entry) => entry.item.map_or(Lookup::Absent, Lookup::Found),
+            None => lookup(cache, tree, key),
+        }
     }
 
     /// Visits the overlay's items and the tree's in key order. Extents always come with their digests. The

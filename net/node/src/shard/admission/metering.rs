@@ -311,7 +311,8 @@ impl Items {
             return self.cached_bytes(groups, group);
         }
         // An old item in the B-tree is counted later, by the merge.
-        let unmerged = groups.store.get_unmerged(group, self.key.as_bytes());
+        let unmerged =
+            groups.store.memtable.unmerged(group, self.key.as_bytes(), &groups.store.groups);
         unmerged.and_then(item_of).map_or(0, |item| groups.billed_bytes(group, item))
     }
 
