@@ -186,7 +186,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "on|off", default_value = "on", hide = true)]
     checkpoint: Switch,
     /// Compress items; `off` is the control run of measurements
-    #[arg(long, value_name = "on|off", default_value = "off", hide = true)]
+    #[arg(long, value_name = "on|off", default_value = "on", hide = true)]
     compress: Switch,
     /// How long an idle shard polls before it sleeps; polling uses the whole core
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 0)]

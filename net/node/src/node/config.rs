@@ -323,7 +323,7 @@ impl NodeConfig {
             snapshot_bytes_per_second: SnapshotSettings::DEFAULT.bytes_per_second,
             rebuild_bytes_per_second: Some(REBUILD_BYTES_PER_SECOND),
             scrub_seconds: SCRUB_SECONDS,
-            compress: false,
+            compress: true,
             compare_seconds: COMPARE_SECONDS,
             split_bytes: SPLIT_BYTES,
             split_by_load: false,

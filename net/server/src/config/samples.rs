@@ -96,7 +96,7 @@ memory = "auto"
 
 # Checkpoints compress each new item, once cluster version 18 is active. That about halves the space of typical
 # items, and costs CPU time in reads and writes. With false, items that are compressed already stay readable.
-# compress = false
+# compress = true
 
 # The scrubber verifies every page once in this time (two weeks), to find corruption while other replicas are
 # intact; 0 disables it.
