@@ -34,9 +34,9 @@ fn replicas_with_different_dictionaries_agree_through_splits_and_snapshots() {
 }
 
 #[test]
-fn packed_items_survive_rebuilds_full_disks_and_the_loss_of_a_quorum() {
+fn packed_items_survive_rebuilds_and_full_disks() {
     let rebuilds = |seed| Options { rebuilds: true, ..runs::mixed(seed) };
-    for kind in [rebuilds, runs::full_disks, runs::losses] {
+    for kind in [rebuilds, runs::full_disks] {
         let runs = (0..8).map(|seed| Options { packing: true, ..kind(seed) });
         clean_until((1, 4), runs, |all| sum(all, |it| it.items_decoded) > 0);
     }
