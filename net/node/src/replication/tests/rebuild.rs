@@ -177,6 +177,12 @@ fn a_rebuild_survives_a_power_cut_after_any_response_and_keeps_what_it_has_copie
         world.run(millis / (1 + cuts % 8 * 10), true);
         world.cut_power(away);
         world.run(1, true);
+        // A cut before the demotion is durable brings back the old storage replica, which is demoted again.
+        let chosen = (0..NODES).map(|node| world.status(node).figures.chosen_slot).max();
+        world.run_until(true, |world| {
+            let status = world.status(away);
+            status.role == MemberRole::Log || Some(status.figures.applied_slot) >= chosen
+        });
         cuts += 1;
         assert!(cuts < 60, "it never ends");
     }
