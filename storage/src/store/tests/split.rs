@@ -280,6 +280,7 @@ packed::with_packing! {
     who_was_away_gets_a_snapshot_and_makes_the_children_that_it_missed,
 }
 
+#[test]
 fn both_halves_keep_their_packed_items() {
     packed::run(both_halves_are_there_once_whatever_crashes);
 }
