@@ -63,8 +63,12 @@ fn history(seed: u64) -> Vec<String> {
         world.fault_percent.set(0);
         world.is_store_down.set(false);
         setup.model.set_archive_disabled(false);
+        setup.write_for(4000).await;
+        // A gap that the faults have left would expire before the last checks.
+        let gaps = archive.status(&setup.table().await).await.unwrap().gaps;
+        assert!(has_stops || gaps.is_empty(), "{gaps:?}");
         // The faults make a job with many tasks outlast the history.
-        setup.write_for(24_000).await;
+        setup.write_for(20_000).await;
         if has_ranges {
             let (time, expired) = (setup.settle().await, setup.paths("/expired/"));
             if let Err(error) = setup.restore_by_ranges(time).await {
