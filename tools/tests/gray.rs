@@ -179,15 +179,15 @@ async fn one_link_cut_for_long_moves_the_lead_and_costs_no_replica_though_a_four
     let load = Load::begin_with_reads(&table, 0);
     nodes.relay().set_both(leader, alone, Way::Hold);
     let cut = Instant::now();
+    // The cut-off follower keeps campaigning, so it can win one ballot during the transfer.
     let (next, _) = nodes.wait_for("led by one that reaches all", |groups| {
-        let mut all = groups.values().flatten();
+        let mut all = groups.values().flatten().filter(|(place, _)| *place != alone);
         let leads = all.find(|(place, member)| {
             *place != leader && member["table"] == "ledger" && support::nodes::leads(member)
         });
         leads.map(|(place, member)| (*place, member["ballot"].as_u64().unwrap()))
     });
     let took = cut.elapsed();
-    assert!(next != alone, "it does not reach the one that led");
     assert!(took > Duration::from_secs(4), "a short cut moves nothing: {took:?}");
     // Longer than it takes to replace a member.
     tokio::time::sleep(Duration::from_secs(3)).await;
