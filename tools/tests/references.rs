@@ -75,8 +75,14 @@ fn describe_command(words: &[&str], page: &mut String) {
         let is_global = line.starts_with("-h, --help") || line.starts_with("--expect-cluster ");
         line.starts_with("--plant ") || (is_global && !words.is_empty())
     };
+    // Beside long options, a description has a line of its own.
+    let omitted = help.lines().scan(false, |is_described_next, line| {
+        let is_option = is_omitted(line.trim_start());
+        let is_bare = !line.trim().contains("  ");
+        Some(std::mem::replace(is_described_next, is_option && is_bare) || is_option)
+    });
     let lines: Vec<_> =
-        help.lines().filter(|line| !is_omitted(line.trim_start())).map(str::trim_end).collect();
+        help.lines().zip(omitted).filter(|it| !it.1).map(|it| it.0.trim_end()).collect();
     let text = (lines.join("\n") + "\n\n").replace("Options:\n\n", "");
     let title = [&["forebay"], words].concat().join(" ");
     *page += &format!("\n## {title}\n\n```text\n{}\n```\n", text.trim_end());
