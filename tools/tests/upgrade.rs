@@ -295,7 +295,7 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
         ["table", "--node", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
     let set = admin(&nodes, &limit);
     assert!(set.contains("with 4 partition") && set.contains("500 write units"), "{set}");
-    let show = [&limit[..3], &["--json"]].concat();
+    let show = [&limit[..4], &["--json"]].concat();
     let shown = admin(&nodes, &show);
     nodes.operator = None;
     assert_eq!(admin(&nodes, &show), shown);
