@@ -1,6 +1,7 @@
 """Backups and point-in-time recovery, against `forebay dev --archive`."""
 
 import contextlib
+import datetime
 import functools
 import json
 import shutil
@@ -155,7 +156,10 @@ class WithArchive(Case):
         restore = functools.partial(self.client.restore_table_to_point_in_time, SourceTableName="orders")
         self.fails("InvalidRestoreTimeException", "must be within EarliestRestorableDateTime", restore, TargetTableName="early", RestoreDateTime=1)
         self.fails("TableAlreadyExistsException", "orders", restore, TargetTableName="orders", RestoreDateTime=between)
-        self.fails("TableAlreadyExistsException", "orders", restore, TargetTableName="orders", RestoreDateTime=1)
+        # A wrong time is reported before a taken name, even if the time is wrong by only a millisecond.
+        earliest = self.recovery("orders")["EarliestRestorableDateTime"]
+        for wrong in [1, earliest - datetime.timedelta(milliseconds=1), time.time() + 3600]:
+            self.fails("InvalidRestoreTimeException", "must be within", restore, TargetTableName="orders", RestoreDateTime=wrong)
         self.fails("ValidationException", "Either one of", restore, TargetTableName="never")
         self.fails(
             "TableNotFoundException", "absent", restore, SourceTableName="absent", TargetTableName="never", RestoreDateTime=1

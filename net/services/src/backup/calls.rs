@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use forebay_archive::{ArchivedTable, Backup, Error, timeout};
+use forebay_archive::{ArchivedTable, Backup, Error, Window, timeout};
 use forebay_core::admission::Capacity;
 use forebay_core::archive::Holder;
 use forebay_core::table::{Index, TableSettings, TableStatus};
@@ -14,7 +14,7 @@ use forebay_dynamodb::backup::{
 use futures_util::{StreamExt as _, stream};
 
 use super::restore::create_closed;
-use super::{Catalog, Result, of_archive};
+use super::{Catalog, Result, Source, of_archive};
 use crate::archiver::{begin_backup, wait_restorable};
 
 /// The most backups in one reply. The admin protocol limits a reply's size.
@@ -101,6 +101,9 @@ impl Catalog {
                     found => found?,
                 };
                 check_table(&found.table)?;
+                if matches!(point, RestorePoint::UnixMillis(_)) {
+                    self.check_reported(&found.source).await?;
+                }
                 let definition = &mut found.table.definition;
                 // Reject a restore to the latest time if archiving is disabled for the table. Such a restore would
                 // silently use the old time at which the table's archiving ended.
@@ -160,8 +163,19 @@ impl Catalog {
         Ok(BackupReply { backups: infos, ..BackupReply::default() })
     }
 
-    /// Follows the `refusal` of a restore's time. As in DynamoDB, a taken name is reported first, and a time that has
-    /// passed is accepted although the archive has not reached it yet.
+    /// The API reports a window from its first whole second on. As in DynamoDB, an earlier time is rejected.
+    async fn check_reported(&self, source: &Source) -> Result<()> {
+        let timeline = self.archive.timeline(source.key).await.map_err(of_archive)?;
+        let unreported = |it: &Window| it.from_micros..it.from_micros.next_multiple_of(1_000_000);
+        if timeline.windows().iter().any(|it| unreported(it).contains(&source.time_micros)) {
+            let message = format!("{source} is before the first restorable second");
+            return Err(BackupError::new(BackupFault::InvalidTime, message));
+        }
+        Ok(())
+    }
+
+    /// Follows the `refusal` of a restore's time. As in DynamoDB, a time that has passed is accepted although the
+    /// archive has not reached it yet.
     async fn await_recent(
         &self,
         table: &str,
@@ -169,10 +183,6 @@ impl Catalog {
         target: &str,
         refusal: BackupError,
     ) -> Result<()> {
-        if self.live(target).await?.is_some() {
-            let message = format!("table already exists: {target}");
-            return Err(BackupError::new(BackupFault::TableExists, message));
-        }
         let (RestorePoint::UnixMillis(millis), Some(live)) = (point, self.live(table).await?)
         else {
             return Err(refusal);
@@ -183,9 +193,16 @@ impl Catalog {
         }
         // It ends at once for a time that the archive has passed. The next search reports what is still wrong.
         let reached = wait_restorable(&self.archive, live.key, micros, Duration::MAX);
+        if timeout(runtime, RECENT_WAIT, reached).await.is_some() {
+            return Ok(());
+        }
+        // Trying again would not help a request whose target exists.
+        if self.live(target).await?.is_some() {
+            let message = format!("table already exists: {target}");
+            return Err(BackupError::new(BackupFault::TableExists, message));
+        }
         let words = "the archive has not reached that time yet; try again";
-        let result = timeout(runtime, RECENT_WAIT, reached).await;
-        result.map(drop).ok_or_else(|| BackupError::new(BackupFault::Unavailable, words))
+        Err(BackupError::new(BackupFault::Unavailable, words))
     }
 
     /// Sets `defect` in the info of each backup that has missing or corrupt objects in the archive. A backup consists
