@@ -132,7 +132,10 @@ async fn dev_with_one_node_becomes_dev_with_three() {
         led().count() == 5 && led().all(|(_, member)| whole(member))
     });
     node.stop();
+    // The next start keeps the added shard.
+    dev(&["--shards", "3"]).stop();
     let node = dev(&[]);
+    assert_eq!(node.value("shards"), "9");
     check(&connect(&node).await.table("ledger").await.expect("it is there")).await;
     node.stop();
     refused(&["dev", "--nodes", "1", "--data", text(&data)], 2, &["has 3 nodes"]);

@@ -72,7 +72,10 @@ const HARMLESS: [&str; 7] = [
 pub(crate) fn find(data: &Path) -> Result<Found, Failure> {
     if let Some(file) = read(data)? {
         let ClusterFile { nodes, shards, began_alone, .. } = file;
-        return Ok(Found::Several { nodes, shards, began_alone });
+        // A later start may have added shards.
+        let directories = Vec::from_iter((0..nodes).map(|it| directory(data, it, began_alone)));
+        let counts = directories.chunks(1).filter_map(DataDirectory::shards_of_any);
+        return Ok(Found::Several { nodes, shards: counts.max().or(shards), began_alone });
     }
     // A node without its node.toml is still a node. Opening it fails with advice.
     if data.join("node.toml").exists() || data.join("shard-0").exists() {
@@ -109,6 +112,13 @@ pub(crate) fn same(data: &Path, nodes: u32, asked: u32) -> Result<u32, Failure> 
     }
 }
 
+fn directory(data: &Path, place: u32, began_alone: bool) -> PathBuf {
+    match place == 0 && began_alone {
+        true => data.to_owned(),
+        false => data.join(format!("node-{}", place + 1)),
+    }
+}
+
 /// Derives each node's configuration: an equal share of the memory, and consecutive ports.
 pub(crate) fn configs(config: &NodeConfig, nodes: u32, began_alone: bool) -> Vec<NodeConfig> {
     let shards = config.shards.unwrap_or(NodeConfig::NEW_DIRECTORY.shards);
@@ -120,10 +130,7 @@ pub(crate) fn configs(config: &NodeConfig, nodes: u32, began_alone: bool) -> Vec
         SocketAddr::new(address.ip(), port)
     };
     let of = |place: u32| NodeConfig {
-        data_dir: match place == 0 && began_alone {
-            true => config.data_dir.clone(),
-            false => config.data_dir.join(format!("node-{}", place + 1)),
-        },
+        data_dir: directory(&config.data_dir, place, began_alone),
         native: plus(config.native, place * u32::from(shards)),
         http: config.http.map(|http| plus(http, place)),
         memory_bytes: config.memory_bytes / u64::from(nodes),
