@@ -270,7 +270,10 @@ impl<K: Kept> Clients<K> {
         if is_old {
             let code = ErrorCode::UnsupportedVersion as u16;
             let message = "this client's release is older than 0.5.0; upgrade it";
-            self.refuse(conn, &ErrorReply { code, retry_after_micros: 0, message, item: None });
+            let error = ErrorReply { code, retry_after_micros: 0, message, item: None };
+            // It would take an envelope for a corrupt header.
+            self.reply_by(conn, |outbox| frame::append(outbox, 0, &error));
+            self.end(conn);
         }
         is_old
     }

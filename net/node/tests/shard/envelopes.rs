@@ -28,6 +28,7 @@ fn a_handshake_without_an_offer_ends_the_connection() {
     sim.send_bytes(old, &out);
     let Reply::Error(error) = sim.wait(old, 0) else { panic!("it was admitted") };
     assert!(error.message.contains("older than 0.5.0"), "{error:?}");
+    assert_eq!(sim.envelope(old, 0).get(), Envelope::EMPTY, "it could not read one");
 }
 
 #[test]
