@@ -343,7 +343,8 @@ impl StoredTopology {
                 "node {node_id:032x} is no longer in cluster {cluster:032x}: it was removed with \
                  `forebay admin forget` or `recover`, or it rejoined as a new node after losing its data. The \
                  data in {} is obsolete. Empty that directory (and this node's other drives), start \
-                 the node, and add it as a new one: `forebay admin join THIS-NODE --node ANOTHER-NODE`",
+                 the node, and add it as a new one: `forebay admin join THIS-NODE --node ANOTHER-NODE`. \
+                 `forebay dev` adds it by itself",
                 data.display()
             );
             return Err(Failure::new(Exit::Usage, message));

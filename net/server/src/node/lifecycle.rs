@@ -408,6 +408,11 @@ impl ReplayProgress {
             return None;
         }
         self.logged_at = now;
+        if done_bytes == total_bytes {
+            let words = "not ready yet, although the WAL is read; `forebay status` shows the shards, \
+                         and `forebay admin encryption` a missing cluster key";
+            return Some(words.to_owned());
+        }
         let (read, total) = (ByteSize(done_bytes), ByteSize(total_bytes));
         Some(format!(
             "recovering: {read} of {total} of the WAL read; the node serves when recovery is \
@@ -533,6 +538,7 @@ mod tests {
         );
         assert_eq!(said(7, 1600), None);
         assert!(said(12, 3072).expect("it goes on").contains("3 GiB of 4 GiB"));
+        assert!(said(18, 4096).expect("it waits for more").contains("missing cluster key"));
         assert_eq!(recovery.line(0, 0, began + Duration::from_secs(50)), None, "it has no WAL");
         recovery.is_at_terminal = true;
         assert_eq!(recovery.line(1, 2, began + Duration::from_secs(99)), None, "a bar shows it");
