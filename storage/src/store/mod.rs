@@ -420,6 +420,7 @@ impl Store {
             work.run_again |= is_full && memtable.reclaim_memory();
             lock_scan::step(now, &mut work, groups, memtable, pages, receiver, disk);
             self.scrubber.step(now, &mut work, groups, pages, checkpointer, receiver, disk);
+            work.run_again |= pages.packing.refresh(groups);
             wal.seal(now, &mut work, disk);
             self.marks.step(now, &mut work, wal, checkpointer, disk);
             pages.bulk_reads.release(disk);

@@ -8,6 +8,9 @@
 //! **Rule (dictionary lifetime).** A dictionary is immutable. The checkpoint that first uses it stores it twice. It
 //! lives as long as a replica lists it, and a split's child lists all those of its parent. Freeing a tree needs none.
 //!
+//! Reads use the dictionary in memory, so nothing would notice its copies decay. After each pass of the scrubber,
+//! checkpoints therefore store all dictionaries again, a few at a time.
+//!
 //! **Rule (packed corruption).** If both copies are lost, only the replicas that list the dictionary are corrupt. A
 //! rebuild compares digests, which would not show that loss, so it discards the replica's items first.
 
@@ -16,6 +19,7 @@ use std::sync::Arc;
 
 use forebay_core::ids::GroupId;
 
+use super::Groups;
 use super::catalog::{
     DICTIONARY_COPIES, DictionaryRow, dictionary_key, dictionary_list_key, dictionary_of,
     dictionary_row, dictionary_value,
@@ -70,6 +74,8 @@ pub(super) struct Packing {
     pub(super) dictionaries: Dictionaries,
     /// The dictionaries of which the catalog lacks a copy.
     unstored: BTreeSet<u16>,
+    /// Those that wait for their turn to be stored again.
+    aged: Vec<u16>,
     /// See [`StoreConfig::pack_from_bytes`](super::StoreConfig::pack_from_bytes).
     from_bytes: Option<u64>,
     count_max: usize,
@@ -137,6 +143,28 @@ impl Packing {
         let number = (0..=u16::MAX).find(|number| !by_number.contains_key(number))?;
         self.unstored.insert(number);
         Some(by_number.entry(number).or_insert(Arc::new(Dictionary::new(number, bytes))).clone())
+    }
+
+    /// Schedules all dictionaries to be stored again, unless the last round is unfinished.
+    pub(super) fn begin_refresh(&mut self) {
+        if self.aged.is_empty() {
+            self.aged.extend(self.dictionaries.by_number.keys());
+        }
+    }
+
+    /// Gives the next checkpoint some aged dictionaries to store. Returns whether it took any.
+    pub(super) fn refresh(&mut self, groups: &mut Groups) -> bool {
+        if self.aged.is_empty() || !self.unstored.is_empty() {
+            return false;
+        }
+        // The other half is for new dictionaries.
+        let next = self.aged.drain(self.aged.len().saturating_sub(UNSTORED_MAX / 2)..);
+        let by_number = &self.dictionaries.by_number;
+        self.unstored.extend(next.filter(|it| by_number.get(it).is_some_and(|it| !it.is_lost())));
+        for (_, state) in groups.iter_mut() {
+            state.changed |= self.lacks_copy(&state.dictionaries);
+        }
+        true
     }
 
     /// Whether the next checkpoint should store one of the replica's dictionaries.

@@ -23,7 +23,8 @@
 //! corrupt, and the cache drops the page. In a group of one the cache keeps it, and the scrubber logs and
 //! counts the page.
 //!
-//! **Packed items** are decoded, which also checks their digests.
+//! **Packed items** are decoded, which also checks their digests. After each pass, their dictionaries are
+//! [stored again](super::packing).
 //!
 //! Invariant: a slice pins its checkpoint exactly from its start to its end.
 //!
@@ -265,6 +266,7 @@ impl Scrubber {
             .map(|(group, state)| (group, state.id))
             .find(|(group, id)| *group >= from && self.is_scrubbed(*group, *id, groups));
         let Some((group, id)) = next else {
+            pages.packing.begin_refresh();
             return self.end_pass(now, period);
         };
         if group != from || !begun {

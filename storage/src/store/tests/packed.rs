@@ -187,6 +187,23 @@ fn a_dictionary_with_one_corrupt_copy_is_stored_twice_again() {
 }
 
 #[test]
+fn a_pass_of_the_scrubber_replaces_the_copies_of_dictionaries_that_decayed_meanwhile() {
+    run(|| {
+        let (mut rig, groups) = two_groups();
+        for group in groups {
+            let ordinal = rig.ordinal(group);
+            corrupt_dictionary(&mut rig, ordinal, &[0, 1]);
+        }
+        rig.store.scrubber.set_period(Some(Nanos::PER_MILLI));
+        rig.scrub(1);
+        rig.store.scrubber.set_period(None);
+        rig.checkpoint_if_changed();
+        rig.cold_start();
+        assert!(contents(&mut rig.store, &mut rig.disk, rig.now).as_ref() == Ok(&rig.model.chosen));
+    });
+}
+
+#[test]
 fn a_lost_dictionary_fails_only_the_reads_of_its_items_and_the_scrubber_finds_them() {
     run(|| {
         let (mut rig, [group, other]) = two_groups();
