@@ -73,8 +73,8 @@ pub(crate) fn find(data: &Path) -> Result<Found, Failure> {
     if let Some(file) = read(data)? {
         let ClusterFile { nodes, shards, began_alone, .. } = file;
         // A later start may have added shards.
-        let directories = Vec::from_iter((0..nodes).map(|it| directory(data, it, began_alone)));
-        let counts = directories.chunks(1).filter_map(DataDirectory::shards_of_any);
+        let directories = (0..nodes).map(|place| directory(data, place, began_alone));
+        let counts = directories.filter_map(|path| DataDirectory::shards_of_any(&[path]));
         return Ok(Found::Several { nodes, shards: counts.max().or(shards), began_alone });
     }
     // A node without its node.toml is still a node. Opening it fails with advice.
