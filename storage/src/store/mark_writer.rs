@@ -66,8 +66,8 @@ pub struct MarkWriter {
     has_reach: bool,
     /// Marks that are still to be durable before the newest reach counts.
     reach_wants: u8,
-    /// A peer has restarted since the last mark. The mark is written at once, so that a restore of that peer
-    /// from an earlier backup is detected.
+    /// The next mark is due at once, although the WAL may be idle: a peer has restarted, whose restore from an earlier
+    /// backup must be detected, or copied files were accepted, which the next start must not doubt again.
     has_news: bool,
 }
 
@@ -280,6 +280,7 @@ impl MarkWriter {
 
     /// Accepts the current files as the shard's own, even if they are a copy.
     pub fn accept_files(&mut self) {
+        self.has_news |= self.is_copy();
         self.marks.files = self.files;
     }
 

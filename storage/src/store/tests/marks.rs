@@ -3,7 +3,7 @@
 use super::three::{GROUP, NODES, Node, Three, member};
 use super::*;
 use crate::log::{KnownBy, LogDamage, ScanError};
-use crate::marks::{FILE_BYTES, Marks, SLOT_BYTES, Seen};
+use crate::marks::{FILE_BYTES, FileId, FileIds, Marks, SLOT_BYTES, Seen};
 use crate::sim_disk::{EIO, Fault};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::MemberRole;
@@ -81,6 +81,35 @@ fn an_idle_log_is_vouched_for_to_its_end_and_so_is_a_closed_one() {
         let refused = refused.expect_err("a batch is missing");
         assert!(matches!(refused, OpenError::EndLost { .. }), "{closes}: {refused}");
     }
+}
+
+/// A disk whose files were created at the given time.
+struct Born<'a>(&'a mut SimDisk, u64);
+
+impl BlockingDisk for Born<'_> {
+    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
+        self.0.carry_out(op)
+    }
+
+    fn file_ids(&self) -> FileIds {
+        FileIds([FileId { inode: 1, born_at: self.1 }; 3])
+    }
+}
+
+#[test]
+fn an_accepted_copy_is_not_doubted_again_after_a_kill_although_its_wal_was_idle() {
+    let (mut rig, _) = rig();
+    let restart = |rig: &mut Rig, born_at| {
+        rig.disk = rig.disk.after_process_crash(&mut rig.random);
+        let (buffers, disk) = (buffers(&rig.config), &mut Born(&mut rig.disk, born_at));
+        rig.store = open(rig.config, NODE, buffers, disk, rig.now, 1, &mut |_| {}).unwrap().store;
+        rig.settle();
+        rig.store.marks.is_copy()
+    };
+    assert_eq!([1, 2, 2].map(|born_at| restart(&mut rig, born_at)), [false, true, true]);
+    rig.store.marks.accept_files();
+    rig.settle();
+    assert!(!restart(&mut rig, 2));
 }
 
 #[test]
