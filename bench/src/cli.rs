@@ -8,6 +8,7 @@ use crate::diff::DiffArgs;
 use crate::disturb::DisturbArgs;
 use crate::engines::EnginesArgs;
 use crate::failover::FailoverArgs;
+use crate::features::FeaturesArgs;
 use crate::figures::control_router::ControlRouterArgs;
 use crate::figures::picture::PictureArgs;
 use crate::figures::{FiguresArgs, PageArgs};
@@ -206,6 +207,11 @@ pub(crate) enum Command {
     /// Measure the lag and the throughput of a global table between two regions
     #[command(after_help = "Examples:\n  forebay-bench replication --delay 50")]
     Replication(ReplicationArgs),
+    /// Measure the CPU time of every feature, and its ratio to the simplest operation on the same data
+    #[command(
+        after_help = "Examples:\n  forebay-bench features --only reads,bulk --report reports/features"
+    )]
+    Features(FeaturesArgs),
     /// Measure the network and CPU cost of idle replication groups
     Idle(IdleArgs),
     /// Measure a MemDS server with a million synthetic partitions

@@ -6,7 +6,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | command line | `cli` |
-//! | one module per command | `compare`, `diff`, `disturb`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `replication`, `selftest`, `spawn` (`run --spawn`), `transfers` |
+//! | one module per command | `compare`, `diff`, `disturb`, `engines`, `failover`, `features`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `replication`, `selftest`, `spawn` (`run --spawn`), `transfers` |
 //! | what all experiments on clusters share | `runner` |
 //! | `load`, `run` and `verify-ledger`, which other commands reuse | `run` (with remote `workers`) |
 //! | results, and the stores under test | `report`, `environment`, `fleet` (starts and stops stores) |
@@ -30,6 +30,7 @@ mod engines;
 mod environment;
 mod error;
 mod failover;
+mod features;
 mod figures;
 mod fleet;
 mod floor;
@@ -78,6 +79,7 @@ fn main() -> ExitCode {
         Command::Replication(args) => replication::replication(&args),
         Command::Heal(args) => heal::heal(&args),
         Command::Disturb(args) => disturb::disturb(&args),
+        Command::Features(args) => features::features(&args),
         Command::Idle(args) => idle::idle(&args),
         Command::Memds(args) => memds::memds(&args),
         Command::Diff(args) => diff::diff(&args),

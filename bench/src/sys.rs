@@ -13,20 +13,27 @@ use serde::{Deserialize, Serialize};
 
 /// CPU time that the calling thread has used, in the kernel's work for it too.
 pub(crate) fn thread_cpu_nanos() -> u64 {
-    clock_nanos(libc::CLOCK_THREAD_CPUTIME_ID)
+    clock_nanos(libc::CLOCK_THREAD_CPUTIME_ID).expect("every Linux has this clock")
 }
 
 /// CPU time that all threads of this process have used, in the kernel's work for them too.
 pub(crate) fn own_cpu_nanos() -> u64 {
-    clock_nanos(libc::CLOCK_PROCESS_CPUTIME_ID)
+    clock_nanos(libc::CLOCK_PROCESS_CPUTIME_ID).expect("every Linux has this clock")
 }
 
-fn clock_nanos(clock: libc::clockid_t) -> u64 {
+/// The same of another process, threads that have exited included. None if it is gone.
+fn process_cpu_nanos(pid: u32) -> Option<u64> {
+    let mut clock = 0;
+    // SAFETY: `clock` is valid for the call to fill.
+    let result = unsafe { libc::clock_getcpuclockid(pid as libc::pid_t, &mut clock) };
+    (result == 0).then(|| clock_nanos(clock))?
+}
+
+fn clock_nanos(clock: libc::clockid_t) -> Option<u64> {
     let mut at = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `at` is a valid timespec for the call to fill.
     let result = unsafe { libc::clock_gettime(clock, &mut at) };
-    assert_eq!(result, 0, "clocks of CPU time exist on every Linux");
-    at.tv_sec as u64 * 1_000_000_000 + at.tv_nsec as u64
+    (result == 0).then(|| at.tv_sec as u64 * 1_000_000_000 + at.tv_nsec as u64)
 }
 
 /// Time that the calling thread has wanted to run and waited for a CPU, because others had it. 0
@@ -185,12 +192,17 @@ fn io_counter(pid: u32, prefix: &str) -> Option<u64> {
     io.lines().find_map(|line| line.strip_prefix(prefix))?.parse().ok()
 }
 
-/// CPU time of a whole process, user and system, in microseconds (in clock ticks, 10 ms each).
+/// CPU time of a whole process, user and system, in microseconds.
 pub(crate) fn process_cpu_micros(pid: u32) -> Option<u64> {
-    Some(stat_sum(pid, 14, 2)? * 10_000)
+    Some(process_cpu_nanos(pid)? / 1000)
 }
 
-/// The same with the children that it has reaped.
+/// The page faults of a whole process that needed no disk.
+pub(crate) fn page_faults(pid: u32) -> Option<u64> {
+    stat_sum(pid, 10, 1)
+}
+
+/// [`process_cpu_micros`] with the children that it has reaped, in clock ticks of 10 ms.
 pub(crate) fn cpu_micros_with_reaped(pid: u32) -> Option<u64> {
     Some(stat_sum(pid, 14, 4)? * 10_000)
 }

@@ -8,6 +8,7 @@ mod disturb;
 mod dynamodb;
 mod etcd;
 mod failover;
+mod features;
 mod gameday;
 mod hdrhistogram;
 mod hot_partition;

@@ -22,7 +22,7 @@ pub(super) fn own_binary() -> Result<String, BenchError> {
 }
 
 /// The `forebay` of `place`: the one beside this program, or another.
-pub(super) fn forebay(name: &str, place: &Place) -> Result<String, BenchError> {
+pub(crate) fn forebay(name: &str, place: &Place) -> Result<String, BenchError> {
     let program = place.program.clone().unwrap_or_else(|| sibling_binary("forebay"));
     if program.is_file() {
         return Ok(program.display().to_string());
@@ -36,7 +36,7 @@ pub(super) fn forebay(name: &str, place: &Place) -> Result<String, BenchError> {
 
 /// Whether nodes get the smallest WAL unless a measurement chooses its size. A new node prewrites its WAL, which
 /// would take most of a short test's time.
-pub(super) fn has_small_wal() -> bool {
+pub(crate) fn has_small_wal() -> bool {
     std::env::var_os("FOREBAY_BENCH_SMALL_WAL").is_some_and(|value| value == "1")
 }
 
@@ -82,8 +82,8 @@ pub(super) fn start_dev(name: &str, place: &Place, tls: bool) -> Result<Member, 
 pub(super) fn start_api(name: &str, place: &Place) -> Result<Member, BenchError> {
     attempts(|| {
         let (program, dir) = (forebay(name, place)?, OwnedDir::create(&place.data_dir, name)?);
-        let (data, api) =
-            (dir.path().join("data").display().to_string(), free_address()?.to_string());
+        let data = place.kept_data.clone().unwrap_or_else(|| dir.path().join("data"));
+        let (data, api) = (data.display().to_string(), free_address()?.to_string());
         let words = [&*program, "dev", "--data", &data, "--dynamodb", &api];
         let words = words.into_iter().chain(["--native", "127.0.0.1:0", "--http", "off"]);
         let words = Vec::from_iter(words.map(str::to_owned).chain(place.forebay.clone()));

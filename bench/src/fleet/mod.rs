@@ -33,7 +33,7 @@ use forebay_net::ring::cores_allowed;
 use crate::error::BenchError;
 use crate::protocols::TargetUrl;
 use crate::sys;
-pub(crate) use forebay::sibling_binary;
+pub(crate) use forebay::{forebay, has_small_wal, sibling_binary};
 use ports::{attempts, free_address};
 use process::OwnedDir;
 use spawn::{Output, Spawned, spawn};
@@ -256,6 +256,22 @@ impl Member {
     pub(crate) fn native(&self) -> SocketAddr {
         let url = self.url.to_string();
         url.trim_start_matches("forebay://").parse().expect("its URL is one address")
+    }
+
+    /// A value in the ready line of a forebay that this tool started.
+    pub(crate) fn announced(&self, name: &str) -> &str {
+        self.processes[0].value(name)
+    }
+
+    /// Stops it with SIGTERM, and waits until it has exited.
+    pub(crate) fn terminate(self) -> Result<(), BenchError> {
+        for process in &self.processes {
+            if !process.terminate(&self.name)? {
+                let words = process.log_tail();
+                return Err(BenchError::NotInTime { what: "waiting for a store to exit", words });
+            }
+        }
+        Ok(())
     }
 
     /// Its processes, if this tool started them.
