@@ -1,5 +1,8 @@
 //! `gameday --lost-zone`: five nodes with `share_zones` lose zone 3 for good, and one more node after the rebuild. No
 //! command repairs anything.
+//!
+//! It passes if every group gets three replicas in the remaining two zones after each loss, `forebay admin moves` warns
+//! of that, and the responses, the replicas and the archive agree with the ledger.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -6,6 +6,10 @@
 //! ```
 //!
 //! The next fault starts soon after all groups serve again, so it often hits a catch-up or a rebuild.
+//!
+//! A power-off or a cut lasts up to 2.5 s, or sometimes 7 s, which is long enough for replicas to be replaced. The nodes
+//! have no rebuild delay, a small WAL and a low `split_bytes`, so faults also hit checkpoints and splits. For
+//! `new-addresses` and `new-volumes`, they run on the files of `forebay generate cluster`.
 
 mod ledger;
 mod losses;

@@ -1,4 +1,4 @@
-//! `figures --only sizing`: the tables of `tools/docs/operate/sizing.md`.
+//! `figures --only sizing`: the costs and ceilings in `RESULTS.md`.
 //!
 //! It counts what three nodes spend per request and while idle, with one shard each and with several. Counts and CPU
 //! time hold on a machine that is too small to show the speed. [`ceilings`] extrapolates from them.

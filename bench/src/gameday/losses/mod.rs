@@ -1,6 +1,11 @@
 //! `gameday --losses`: five nodes with two drives each lose a quorum for good, and `forebay admin recover` runs once.
 //!
 //! Each kind of loss gets a new cluster. Its table has an index, a stream and the archive.
+//!
+//! It passes if:
+//! * the report names only ranges without a quorum, from at most two archive intervals before the loss;
+//! * those ranges take writes again, no lock remains, and no write is missing outside the reported ranges and times;
+//! * the index, all replicas and the archive equal the table, and the stream's consumer sees the break.
 
 mod ledger;
 mod writers;

@@ -5,6 +5,9 @@
 //! ```
 //!
 //! Writers in every region use the same keys all along. One more client prefers the region that loses power.
+//!
+//! It passes if that client is served elsewhere within 2 s, and if all regions and the archive end with exactly the
+//! acknowledged items. Verification must find no difference, and then the one that the game day forges.
 
 mod checks;
 mod writers;

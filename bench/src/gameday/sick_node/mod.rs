@@ -4,6 +4,14 @@
 //!   boto3 ─► HAProxy ─► the routers of ─┬─ three healthy nodes ◄─ the native client, with a ledger
 //!                                       └─ a sick one
 //! ```
+//!
+//! boto3 has its default retries and timeouts, and HAProxy the manual's configuration. Each kind of fault gets a new
+//! cluster. It passes if:
+//! * no call of boto3 fails from 10 s after the fault on, and at most 1 % of its eventually consistent Gets are then
+//!   over 2 s old;
+//! * within 30 s, `forebay status` names the node and the cause;
+//! * every group gets three storage replicas on the other nodes;
+//! * the responses and the table agree with the ledger.
 
 mod application;
 mod ballast;
