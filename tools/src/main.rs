@@ -23,11 +23,11 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use forebay_core::identity::ClusterId;
 use forebay_server::config::huge_pages;
 use forebay_server::exit::{self, Exit, Failure};
-use forebay_server::{console, identity, logging};
+use forebay_server::{console, identity, logging, signals};
 
 use cli::{
-    admin, archive, audit, availability, backup, canary, certs, check, data, generate, help,
-    inspect, jobs, node, probe_disk, recover, replace_drive, simulate, status, top, transfer,
+    admin, archive, audit, availability, backup, canary, certs, check, data, generate, health,
+    help, inspect, jobs, node, probe_disk, recover, replace_drive, simulate, status, top, transfer,
 };
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.
@@ -47,6 +47,7 @@ enum Command {
     Node(node::Args),
     Check(check::Args),
     ProbeDisk(probe_disk::Args),
+    Health(health::Args),
     Status(status::Args),
     Top(top::Args),
     Jobs(jobs::Args),
@@ -81,7 +82,7 @@ enum Command {
 
 const EXAMPLES: &str = "Examples:
   forebay dev                          run three nodes, with their data in ./forebay-data
-  forebay status                       show one node's status
+  forebay health                       tell whether the cluster is well
   forebay top                          watch the cluster live
   forebay tables create users --key name:S
   forebay get users ada                read an item; see also put, query, scan and delete
@@ -99,7 +100,7 @@ const GROUPS: &help::Groups = &[
     ("Import and export", &["import", "export", "copy"]),
     ("Backups", &["backup", "restore", "archive"]),
     ("Set up and run servers", &["generate", "certs", "check", "probe-disk", "node", "admin"]),
-    ("Monitor", &["status", "top", "jobs", "availability", "canary", "audit"]),
+    ("Monitor", &["health", "status", "top", "jobs", "availability", "canary", "audit"]),
     ("Repair and debug", &["replace-drive", "recover", "inspect", "simulate"]),
 ];
 
@@ -122,10 +123,12 @@ fn main() -> ExitCode {
     let is_little = match &cli.command {
         // Without --memory, `dev` wants a small heap rather than a fast one.
         Command::Dev(args) => Some(args.memory.is_none_or(|it| huge_pages::is_little(it.0, false))),
-        Command::Node(args) => match args.has_little_memory() {
-            Ok(is_little) => is_little,
-            Err(failure) => return report(&failure),
-        },
+        Command::Node(args) => {
+            match signals::ignore_hangups().and_then(|()| args.has_little_memory()) {
+                Ok(is_little) => is_little,
+                Err(failure) => return report(&failure),
+            }
+        }
         _ => None,
     };
     if let Some(is_little) = is_little {
@@ -166,6 +169,7 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
         Command::Node(args) => node::run(&args),
         Command::Check(args) => check::run(&args),
         Command::ProbeDisk(args) => probe_disk::run(&args),
+        Command::Health(args) => health::run(&args),
         Command::Status(args) => status::run(&args),
         Command::Jobs(args) => jobs::run(&args),
         Command::Top(args) => top::run(&args),

@@ -307,6 +307,37 @@ fn a_hangup_does_not_stop_a_node_without_certificates() {
 }
 
 #[test]
+fn a_hangup_does_not_stop_a_node_that_is_reading_its_configuration() {
+    let Some(dir) = scratch() else { return };
+    let pipe = dir.path().join("forebay.toml");
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let mut command = crate::support::process::command();
+    command.args(["node", "--config", text(&pipe)]).stderr(std::process::Stdio::null());
+    let mut node = forebay_launcher::OwnedChild(command.spawn().unwrap());
+    // This returns when the node has opened the other end.
+    let _writer = std::fs::File::options().write(true).open(&pipe).unwrap();
+    for signal in ["HUP", "TERM"] {
+        forebay_launcher::signal(&node.0, signal);
+    }
+    let ended = node.0.wait().unwrap();
+    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&ended), Some(libc::SIGTERM));
+}
+
+#[test]
+fn the_logs_level_comes_from_the_environment() {
+    let Some(dir) = scratch() else { return };
+    let at_level = |level| {
+        let mut command = Node::dev_command(dir.path(), &["--http", "off"]);
+        command.env("FOREBAY_LOG", level);
+        Node::try_spawn(command).map(Node::stop)
+    };
+    assert!(at_level("info").unwrap().contains(" INFO "));
+    assert!(!at_level("warn").unwrap().contains(" INFO "));
+    let (status, said) = at_level("loud").unwrap_err();
+    assert!(status.code() == Some(2) && said.contains("FOREBAY_LOG"), "{said}");
+}
+
+#[test]
 fn a_superblock_of_a_newer_program_is_refused_and_left_as_it_is() {
     let Some(dir) = scratch() else { return };
     Node::dev(dir.path(), &["--http", "off"]).stop();

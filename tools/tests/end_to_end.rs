@@ -27,6 +27,7 @@ mod flow_control;
 mod forks;
 mod gray;
 mod healing;
+mod health;
 mod identity;
 mod idle;
 mod isolation;

@@ -69,6 +69,10 @@ exits! {
     NotFit = 23,
     /// the cluster cannot do without these nodes now (admin can-stop)
     CannotStop = 24,
+    /// the cluster has warnings (health)
+    Warnings = 25,
+    /// the cluster has a critical problem (health)
+    Unwell = 26,
 }
 
 /// A fatal error. The message says what happened and what to do.

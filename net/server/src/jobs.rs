@@ -11,7 +11,7 @@ use crate::admin_client::{try_ask, unexpected};
 use crate::exit::{Exit, Failure};
 
 /// A job is shown as stalled after this time. The alert `ForebayJobStalled` waits longer.
-pub(crate) const STALLED_SECONDS: u64 = 60;
+pub const STALLED_SECONDS: u64 = 60;
 
 /// The background work of a node, or of a cluster.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -2,6 +2,9 @@
 
 use std::sync::mpsc::{Receiver, channel};
 
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+
 use crate::exit::{Exit, Failure};
 
 /// Reloads the certificates.
@@ -10,15 +13,24 @@ pub(crate) const HANGUP: &str = "SIGHUP";
 pub const USER_1: &str = "SIGUSR1";
 pub const USER_2: &str = "SIGUSR2";
 
+fn cannot(error: std::io::Error) -> Failure {
+    Failure::new(Exit::Other, format!("cannot install signal handlers: {error}"))
+}
+
+fn runtime() -> Result<Runtime, Failure> {
+    Builder::new_current_thread().enable_all().build().map_err(cannot)
+}
+
+/// Keeps a SIGHUP from killing a server that is still reading its configuration.
+pub fn ignore_hangups() -> Result<(), Failure> {
+    // Tokio never removes a handler.
+    runtime()?.block_on(async { signal(SignalKind::hangup()).map(drop).map_err(cannot) })
+}
+
 /// Starts a thread that forwards each SIGHUP, SIGUSR1 and SIGUSR2, and the first SIGINT or SIGTERM.
 /// A second one of those two exits the process.
 pub fn listen_for_signals() -> Result<Receiver<&'static str>, Failure> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let cannot = |error: std::io::Error| {
-        Failure::new(Exit::Other, format!("cannot install signal handlers: {error}"))
-    };
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot)?;
+    let runtime = runtime()?;
     let (mut interrupt, mut terminate, mut hangup, mut user_1, mut user_2) = {
         let _inside = runtime.enter();
         (

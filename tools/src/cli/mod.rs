@@ -12,6 +12,7 @@ pub(crate) mod check;
 mod connection;
 pub(crate) mod data;
 pub(crate) mod generate;
+pub(crate) mod health;
 pub(crate) mod help;
 pub(crate) mod inspect;
 pub(crate) mod jobs;

@@ -22,15 +22,16 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::Format;
 
-/// Formats the events of this project's crates at level info and above.
+/// Formats the events of this project's crates, down to a level.
 pub(super) struct Lines<S> {
     format: Format,
+    level: Level,
     send: S,
 }
 
 impl<S: Fn(String)> Lines<S> {
-    pub(super) fn new(format: Format, send: S) -> Lines<S> {
-        Lines { format, send }
+    pub(super) fn new(format: Format, level: Level, send: S) -> Lines<S> {
+        Lines { format, level, send }
     }
 }
 
@@ -78,7 +79,9 @@ where
     S: Fn(String) + 'static,
 {
     fn enabled(&self, metadata: &tracing::Metadata<'_>, _: Context<'_, C>) -> bool {
-        *metadata.level() <= Level::INFO && forebay_storage::notice::is_ours(metadata)
+        // Spans name the node and the shard in lines of any level.
+        (metadata.is_span() || *metadata.level() <= self.level)
+            && forebay_storage::notice::is_ours(metadata)
     }
 
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, C>) {
@@ -178,7 +181,9 @@ mod tests {
     fn said(format: Format, speak: impl FnOnce()) -> String {
         let said = Arc::new(Mutex::new(String::new()));
         let keep = Arc::clone(&said);
-        let lines = Lines::new(format, move |line: String| keep.lock().unwrap().push_str(&line));
+        let lines = Lines::new(format, Level::INFO, move |line: String| {
+            keep.lock().unwrap().push_str(&line)
+        });
         tracing::subscriber::with_default(tracing_subscriber::registry().with(lines), speak);
         let said = said.lock().unwrap();
         said.clone()

@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Deserialize;
+use tracing::Level;
 use tracing_subscriber::layer::SubscriberExt;
 
 use crate::exit::{Exit, Failure};
@@ -46,15 +47,20 @@ pub enum Format {
 /// Set while this process's messages go through the queue.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
-/// Sends all later events and panics through the queue. Only the first call has an effect.
+/// Sends all later events and panics through the queue, down to the level in `FOREBAY_LOG`. Only the first call has an
+/// effect.
 pub fn begin(format: Format) -> Result<(), Failure> {
     let cannot =
         |error: std::io::Error| Failure::new(Exit::Other, format!("cannot start logging: {error}"));
+    let level = std::env::var("FOREBAY_LOG").ok().filter(|it| !it.is_empty());
+    let level = level
+        .map_or(Ok(Level::INFO), |it| it.parse())
+        .map_err(|_| Failure::new(Exit::Usage, "FOREBAY_LOG must be error, warn, info or debug"))?;
     // A separate descriptor, so that a blocked write does not hold the lock of standard error.
     let errors = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(cannot)?);
     let queue = writer::start(format, errors).map_err(cannot)?;
     if QUEUE.set(queue.clone()).is_ok() {
-        let lines = Lines::new(format, move |line| queue.send(Request::Line(line)));
+        let lines = Lines::new(format, level, move |line| queue.send(Request::Line(line)));
         let subscriber = tracing_subscriber::registry().with(lines);
         tracing::subscriber::set_global_default(subscriber).expect("only here, and once");
         panic::set_hook(Box::new(log_panic));

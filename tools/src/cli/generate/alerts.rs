@@ -1,5 +1,8 @@
 //! Prometheus' scrape configuration and alert rules.
 
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::RangeBounds as _;
+
 use super::metrics::query;
 
 /// The job's name in the configuration; the rules know it.
@@ -7,14 +10,14 @@ const JOB: &str = "forebay";
 /// The file in which the configuration expects the rules.
 const RULES: &str = "forebay-alerts.yml";
 
-struct Alert {
-    name: &'static str,
+pub(crate) struct Alert {
+    pub(crate) name: &'static str,
     /// Severity `critical`, which needs action now, or else `warning`.
-    is_urgent: bool,
+    pub(crate) is_urgent: bool,
     lasts: &'static str,
     when: &'static str,
     /// What is wrong, and what to do.
-    words: &'static str,
+    pub(crate) words: &'static str,
 }
 
 const fn urgent(
@@ -477,6 +480,31 @@ const ALERTS: &[Alert] = &[
          install it, then send SIGHUP.",
     ),
 ];
+
+/// The alerts whose condition holds now for one process, whose metrics have these `values`. Only a comparison of one
+/// metric with a number or with the time is evaluated. Other conditions need Prometheus, mostly for its history.
+pub(crate) fn firing(
+    values: &dyn Fn(&str) -> Vec<f64>,
+    unix_seconds: u64,
+) -> impl Iterator<Item = &'static Alert> {
+    let holds = move |condition: &str| {
+        // Each `unless` spares a node that is in no cluster yet.
+        let condition = condition.split(" unless ").next()?;
+        let (metric, range) = match Vec::from_iter(condition.split(' '))[..] {
+            [metric, ">", limit] => (metric, (Excluded(limit.parse().ok()?), Unbounded)),
+            [metric, "==", "0"] => (metric, (Included(0.0), Included(0.0))),
+            [metric, "-", "time()", "<", days, "*", "86400"] => {
+                let limit = unix_seconds as f64 + days.parse::<f64>().ok()? * 86_400.0;
+                (metric, (Unbounded, Excluded(limit)))
+            }
+            _ => return None,
+        };
+        Some(values(metric).iter().any(|value| range.contains(value)))
+    };
+    ALERTS.iter().filter(move |alert| {
+        query(alert.when, "").0.split(" or ").any(|it| holds(it) == Some(true))
+    })
+}
 
 /// A text as YAML takes it in any place; JSON's are a part of them.
 fn quoted(text: &str) -> String {

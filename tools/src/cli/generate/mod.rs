@@ -9,7 +9,7 @@
 //!
 //! So the files cannot name a metric or an option that does not exist.
 
-mod alerts;
+pub(crate) mod alerts;
 mod cluster;
 mod dashboard;
 mod drop_in;

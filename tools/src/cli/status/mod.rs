@@ -7,6 +7,7 @@ mod table;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use forebay_net::admin::NodeDescription;
 use forebay_net::http_client;
 use forebay_net::operator::status::NodeStatus;
 use forebay_server::admin_client::{describe, resolve};
@@ -48,12 +49,17 @@ pub(crate) struct Args {
 fn http_address(connection: &Connection) -> Result<SocketAddr, Failure> {
     connection.use_operator_certificate()?;
     let node = resolve(connection.any_node())?;
-    let http = describe(node)?.instance.http.ok_or_else(|| {
+    http_address_of(node, &describe(node)?).ok_or_else(|| {
         let message = format!("{node} names no HTTP port; if it has one, use --http ADDR");
         Failure::new(Exit::Unreachable, message)
-    })?;
+    })
+}
+
+/// The HTTP port of the node that has given this description at `node`, if it has one.
+pub(crate) fn http_address_of(node: SocketAddr, described: &NodeDescription) -> Option<SocketAddr> {
+    let http = described.instance.http?;
     let ip = if http.ip().is_unspecified() { node.ip() } else { http.ip() };
-    Ok(address::listed_by(node, SocketAddr::new(ip, http.port())))
+    Some(address::listed_by(node, SocketAddr::new(ip, http.port())))
 }
 
 /// Runs the command.

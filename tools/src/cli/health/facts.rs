@@ -1,0 +1,120 @@
+//! Asks a cluster's nodes for what the verdict needs. Each step asks all nodes at once, so silent nodes cost one timeout.
+
+use std::net::SocketAddr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use forebay_net::admin::{AdminAnswer, AdminCommand, MovesStatus, NodeDescription, NodeSeen};
+use forebay_net::http_client;
+use forebay_server::admin_client::survey::take_survey;
+use forebay_server::admin_client::{ask, describe, quorums, resolve};
+use forebay_server::exit::Failure;
+use forebay_server::jobs::Jobs;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::cli::status::http_address_of;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the cluster has reported. It is also the bundle, so it holds nothing that the HTTP ports do not show to anyone,
+/// apart from the list of nodes.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Facts {
+    pub(super) unix_seconds: u64,
+    pub(super) nodes: Vec<Node>,
+    /// The partitions without a quorum, with advice. It is empty if there is none.
+    pub(super) quorums: String,
+    pub(super) moves: MovesStatus,
+    pub(super) jobs: Jobs,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Node {
+    pub(super) name: String,
+    /// Why this machine cannot reach it. Its other facts are then empty.
+    pub(super) failure: Option<String>,
+    pub(super) is_in_maintenance: bool,
+    /// Its view of each of [`Facts::nodes`]. None for a node that its own list lacks.
+    pub(super) views: Vec<Option<NodeSeen>>,
+    pub(super) description: Option<NodeDescription>,
+    /// Why its HTTP port could not be read.
+    pub(super) http_failure: Option<String>,
+    pub(super) status: Value,
+    pub(super) metrics: String,
+}
+
+impl Facts {
+    /// Fails only if none of the named nodes responds as part of a cluster.
+    pub(super) fn gather<'a>(named: impl Iterator<Item = &'a str>) -> Result<Facts, Failure> {
+        let (resolved, failed): (Vec<_>, Vec<_>) = named.map(resolve).partition(Result::is_ok);
+        // A dead server's name may be gone too.
+        let addresses = if resolved.is_empty() { failed } else { resolved };
+        let mut survey = take_survey(&addresses.into_iter().collect::<Result<Vec<_>, _>>()?)?;
+        let addresses = Vec::from_iter(survey.nodes.iter().map(|it| it.shards[0]));
+        let mut nodes = std::thread::scope(|scope| {
+            let asked = Vec::from_iter(addresses.iter().map(|at| scope.spawn(|| Node::ask(*at))));
+            let joined = asked.into_iter().map(|it| it.join());
+            Vec::from_iter(joined.map(|it| it.unwrap_or_else(|it| std::panic::resume_unwind(it))))
+        });
+        for (node, surveyed) in nodes.iter_mut().zip(&mut survey.nodes) {
+            node.name.clone_from(&surveyed.label);
+            surveyed.is_down = node.failure.is_some();
+            if let Some(known) = &node.description {
+                let view = |at| known.seen.get(place_of(known, at)?).copied();
+                node.views = addresses.iter().map(view).collect();
+            }
+        }
+        // The best connected node knows most about quorums.
+        let reached =
+            |node: &Node| node.views.iter().flatten().filter(|it| it.missed_millis == 0).count();
+        let best = nodes.iter().zip(&addresses).max_by_key(|(node, _)| reached(node));
+        let (best, best_address) = best.expect("a survey has a node");
+        let known = best.description.clone();
+        let moves = known.as_ref().and_then(ask_moves).unwrap_or_default();
+        let quorums = quorums::render(&quorums::unserved(*best_address));
+        for (node, at) in nodes.iter_mut().zip(&addresses) {
+            let place = known.as_ref().and_then(|known| place_of(known, at));
+            node.is_in_maintenance = moves.maintenance.iter().any(|it| Some(it.place) == place);
+        }
+        survey.nodes.retain(|it| !it.is_down);
+        let unix_seconds = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs());
+        Ok(Facts { unix_seconds, nodes, quorums, moves, jobs: Jobs::gather(&survey) })
+    }
+}
+
+/// A node's index in the list of the node that has described itself.
+fn place_of(known: &NodeDescription, address: &SocketAddr) -> Option<usize> {
+    let nodes = &known.topology.as_ref()?.nodes;
+    nodes.iter().position(|it| !it.is_gone() && it.native.first() == Some(address))
+}
+
+fn ask_moves(known: &NodeDescription) -> Option<MovesStatus> {
+    let leader = known.system_leader.filter(|leader| !known.missed.contains(leader))?;
+    let address = known.topology.as_ref()?.native(forebay_core::liveness::Peer(leader))?;
+    match ask(address, &AdminCommand::Moves) {
+        Ok(AdminAnswer::Moves(moves)) => Some(moves),
+        _ => None,
+    }
+}
+
+impl Node {
+    fn ask(address: SocketAddr) -> Node {
+        let description = match describe(address) {
+            Ok(description) => description,
+            Err(failure) => return Node { failure: Some(failure.message), ..Node::default() },
+        };
+        let pages = http_address_of(address, &description).ok_or("it has none".to_owned());
+        let pages = pages.and_then(|at| read_pages(at).map_err(|error| format!("{at}: {error}")));
+        let node = Node { description: Some(description), ..Node::default() };
+        match pages {
+            Ok((status, metrics)) => Node { status, metrics, ..node },
+            Err(why) => Node { http_failure: Some(why), ..node },
+        }
+    }
+}
+
+fn read_pages(http: SocketAddr) -> std::io::Result<(Value, String)> {
+    let mut connection = http_client::Connection::with_timeout(http, TIMEOUT)?;
+    let status = serde_json::from_slice(&connection.get("/status")?)?;
+    Ok((status, String::from_utf8_lossy(&connection.get("/metrics")?).into_owned()))
+}
