@@ -114,14 +114,14 @@ pub(super) fn is_memory_only(path: &Path) -> io::Result<bool> {
 /// Bytes that this user can still write on the file system of `path`.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
     let found = file_system(path)?;
-    Ok(found.f_bavail.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
+    Ok(found.f_bavail.saturating_mul(u64::try_from(found.f_frsize).unwrap_or(0)))
 }
 
 /// The size of the file system of `path`, without the free blocks that it reserves. `df` computes its percentage so.
 pub(super) fn size_bytes(path: &Path) -> io::Result<u64> {
     let found = file_system(path)?;
     let blocks = found.f_blocks.saturating_sub(found.f_bfree.saturating_sub(found.f_bavail));
-    Ok(blocks.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
+    Ok(blocks.saturating_mul(u64::try_from(found.f_frsize).unwrap_or(0)))
 }
 
 fn file_system(path: &Path) -> io::Result<libc::statfs> {

@@ -558,7 +558,7 @@ pub struct ShardLoad {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerLoad>,
     /// The name of the shard's current `ShardPhase`, which says whether the shard is starting, recovering, serving,
-    /// stopping or has failed.
+    /// stopping or has failed. It is `disk hangs` while a disk operation does not complete.
     pub phase: String,
     /// The number of groups that the shard leads.
     pub leads: u64,

@@ -1,5 +1,6 @@
 //! What the audit log records, through power cuts and floods of denials.
 
+use forebay_core::admission::Capacity;
 use forebay_core::message::{
     ChangeRequest, DeleteTableRequest, DescribeTableRequest, ErrorCode, RestoreRequest,
 };
@@ -92,6 +93,18 @@ fn each_change_has_one_record_without_items_or_secrets() {
     assert_eq!(all[2].sender.router.as_deref(), Some("node.a"));
     let json = serde_json::to_string(&all).unwrap();
     assert!(!json.contains("marker") && !json.contains(access.secret.expose()));
+}
+
+#[test]
+fn a_capacity_is_recorded_in_words() {
+    let sim = &mut Sim::new(CONFIG, 2);
+    let operator = sim.connect_as(0, "operator.ada");
+    sim.call(operator, &create_table("shop", b'S', None, 1)).table();
+    let capacity = Some(Capacity::Provisioned { read_units: 7, write_units: 5 });
+    admin(sim, operator, &AdminCommand::Table { name: "shop".to_owned(), capacity });
+    pass_seconds(sim, 2);
+    let words = "operator.ada Accepted SetCapacity shop7 read units and 5 write units a second";
+    assert_eq!(lines(sim, Log::Changes).last().unwrap(), words);
 }
 
 #[test]

@@ -622,6 +622,22 @@ fn only_requests_for_items_are_load() {
 }
 
 #[test]
+fn a_shard_whose_disk_hangs_does_not_report_that_it_is_serving() {
+    let mut sim = Sim::new(SimConfig::SMALL, 14);
+    let (client, command) = (sim.connect(0), serde_json::to_vec(&AdminCommand::Load).unwrap());
+    for (hung_since, phase) in [(0, "serving"), (1, "disk hangs")] {
+        sim.metrics.disk_hung_since_boottime_nanoseconds.set(hung_since);
+        let Reply::Admin(answer) = sim.call(client, &AdminRequest { command: &command }) else {
+            panic!("it answers");
+        };
+        let Ok(AdminAnswer::Load(load)) = serde_json::from_slice(&answer) else {
+            panic!("no load")
+        };
+        assert_eq!(load.phase, phase);
+    }
+}
+
+#[test]
 fn searches_use_no_read_units_wait_at_their_own_limit_and_split_their_partition() {
     let mut sim = Sim::new(SimConfig::LARGE, 7);
     sim.hosts[0].shard.set_caps(Caps { partition_search_bytes: 1_000_000, ..Caps::default() });

@@ -114,7 +114,10 @@ impl Metering {
         tables.truncate(HEAT_MAX);
         ShardLoad {
             peers: longest_lags(peer_loads(groups)),
-            phase: metrics.phase().name().to_owned(),
+            phase: match metrics.disk_hung_since_boottime_nanoseconds.get() {
+                0 => metrics.phase().name().to_owned(),
+                _ => "disk hangs".to_owned(),
+            },
             leads: metrics.groups_led.get(),
             connections: metrics.connections_open.get(),
             waiting: metrics.pending_replies.get()

@@ -112,6 +112,13 @@ fn table_name(item: &[u8]) -> Option<String> {
     Some(TableRecord::from_item(ItemRef::validate(item).ok()?).ok()?.name)
 }
 
+fn listed(zones: &[u16]) -> String {
+    match zones {
+        [] => "any zone".to_owned(),
+        _ => Vec::from_iter(zones.iter().map(|zone| format!("zone {zone}"))).join(", "),
+    }
+}
+
 /// Lists the settings that differ between `old` and `new`, with their new values. Tags are listed by key only.
 fn differences(old: &TableSettings, new: &TableSettings) -> String {
     let shown = |it: &TableSettings| {
@@ -121,8 +128,8 @@ fn differences(old: &TableSettings, new: &TableSettings) -> String {
             ("archived", (!it.archive_disabled).to_string()),
             ("recovery days", it.recovery_days().map(|it| it.to_string()).unwrap_or_default()),
             ("TTL", it.features.ttl_attribute.clone().unwrap_or_default()),
-            ("stream", it.features.stream_view.map(|it| format!("{it:?}")).unwrap_or_default()),
-            ("capacity", it.declared_capacity.map(|it| format!("{it:?}")).unwrap_or_default()),
+            ("stream", it.features.stream_view.map(|it| it.name().to_owned()).unwrap_or_default()),
+            ("capacity", it.declared_capacity.map(|it| it.to_string()).unwrap_or_default()),
             ("infrequent access", it.infrequent_access.to_string()),
             ("indexes", indexes.join(",")),
             ("tags", Vec::from_iter(it.tags.keys().map(String::as_str)).join(",")),
@@ -246,12 +253,12 @@ impl Names<'_> {
             }
             AdminCommand::Leadership(change) => match change {
                 LeadershipChange::Lease(millis) => about("", &format!("{millis} ms")),
-                LeadershipChange::Zones(zones) => about("", &format!("{zones:?}")),
+                LeadershipChange::Zones(zones) => about("", &listed(&zones)),
                 LeadershipChange::TableZones(name, zones) => {
-                    about(&name, &zones.map_or("as the cluster".to_owned(), |it| format!("{it:?}")))
+                    about(&name, &zones.map_or("as the cluster".to_owned(), |it| listed(&it)))
                 }
             },
-            AdminCommand::Table { name, capacity } => about(&name, &format!("{:?}", capacity?)),
+            AdminCommand::Table { name, capacity } => about(&name, &capacity?.to_string()),
             AdminCommand::MoveLeader { group, to } => {
                 let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));
                 let to = address.map_or(to.to_string(), |it| it.to_string());
