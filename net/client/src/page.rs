@@ -9,7 +9,7 @@ use std::time::Duration;
 use forebay_core::changes::Consumer;
 use forebay_core::derived;
 use forebay_core::expression::{Condition, ExpressionError, Projection, SortKeyCondition};
-use forebay_core::item::{Item, Value};
+use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KEY_HASH_BYTES, KeyBuf, KeyError, KeyPart, KeyRef};
 use forebay_core::message::{
     ArchivedLagging, ArchivedPageReply, Eventual, Kind, PageReply, QueryRequest, ScanRequest,
@@ -25,7 +25,7 @@ use super::expression::{IntoCondition, IntoProjection, SortKey, key_bytes};
 use super::index::Index;
 use super::read::{ReadLag, staleness_millis};
 use super::table::Table;
-use super::wire::{Lengths, Received, Request, item};
+use super::wire::{Lengths, Received, Request};
 
 /// Segments that one scan may have, as DynamoDB allows.
 const SEGMENTS_MAX: u64 = 1_000_000;
@@ -95,11 +95,11 @@ enum Start<'a> {
     After(KeyRef<'a>),
 }
 
-/// A page of items.
+/// A page of items. [`Scan::send_encoded`] leaves each item as its bytes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Page {
+pub struct Page<I = Item> {
     /// The items that passed the filter.
-    pub items: Vec<Item>,
+    pub items: Vec<I>,
     /// How many were read, before the filter.
     pub scanned_count: u32,
     /// Where to go on; None if this is the last page.
@@ -109,7 +109,22 @@ pub struct Page {
 }
 
 impl Page {
-    fn read(received: &Received, options: &Options) -> Result<Page, ProtocolError> {
+    fn read(received: &Received, options: &Options) -> Result<Page, ClientError> {
+        let convert = |bytes: &[u8]| match options.content {
+            Content::Payloads => Some(Item::new().with(PAYLOAD, bytes.to_vec())),
+            _ => ItemRef::validate(bytes).ok().map(Item::from),
+        };
+        Page::read_as(received, options, convert).map_err(ClientError::Protocol)
+    }
+}
+
+impl<I> Page<I> {
+    /// `convert` returns None for a malformed item.
+    fn read_as(
+        received: &Received,
+        options: &Options,
+        convert: impl Fn(&[u8]) -> Option<I>,
+    ) -> Result<Page<I>, ProtocolError> {
         let malformed = ProtocolError::Malformed { kind: Kind::PageReply as u16 };
         let (reply, lag): (&ArchivedPageReply<'_>, ReadLag) = if options.consistent {
             (received.message(Kind::PageReply)?, ReadLag::NONE)
@@ -121,11 +136,7 @@ impl Page {
         let mut items = Vec::new();
         while !encoded.is_empty() {
             let bytes = encoded.length().and_then(|length| encoded.bytes(length));
-            let bytes = bytes.ok_or(malformed)?;
-            items.extend(match options.content {
-                Content::Payloads => Some(Item::new().with(PAYLOAD, bytes.to_vec())),
-                _ => item(Some(bytes), Kind::PageReply)?,
-            });
+            items.push(bytes.and_then(&convert).ok_or(malformed)?);
         }
         if items.len() != reply.count.to_native() as usize {
             return Err(malformed);
@@ -179,21 +190,20 @@ impl Options {
         place: cluster::Place,
         read: R,
         deadline: Deadline,
-    ) -> Result<Page, ClientError>
+    ) -> Result<Received, ClientError>
     where
         R: Request,
         Eventual<R>: Request,
     {
         let client = table.client();
-        let received = if let Content::Barrier(consumer) = self.content {
-            client.barrier(consumer, place, &read, deadline).await?
+        if let Content::Barrier(consumer) = self.content {
+            client.barrier(consumer, place, &read, deadline).await
         } else if self.consistent {
-            client.call(place, &read, deadline).await?
+            client.call(place, &read, deadline).await
         } else {
             let staleness_max_millis = staleness_millis(self.staleness_max);
-            client.read(place, &Eventual { read, staleness_max_millis }, false, deadline).await?
-        };
-        Page::read(&received, self).map_err(ClientError::Protocol)
+            client.read(place, &Eventual { read, staleness_max_millis }, false, deadline).await
+        }
     }
 }
 
@@ -212,9 +222,9 @@ macro_rules! option_methods {
         pub(super) async fn await_delivery(&self, consumer: Consumer) -> Result<(), ClientError> {
             let options = self.options.barrier(consumer);
             let barrier = Self { index: None, options, ..self.clone() };
-            let mut page = barrier.run(None).await?;
+            let mut page = Page::read(&barrier.run(None).await?, &barrier.options)?;
             while let Some(resume) = page.resume {
-                page = barrier.run(Some(&resume)).await?;
+                page = Page::read(&barrier.run(Some(&resume)).await?, &barrier.options)?;
             }
             Ok(())
         }
@@ -347,7 +357,7 @@ impl<'a> Query<'a> {
                         .await?;
                 }
             }
-            self.run(resume).await
+            Page::read(&self.run(resume).await?, &self.options)
         };
         self.table.counted(Operation::Read, read).await
     }
@@ -378,7 +388,7 @@ impl<'a> Query<'a> {
         Ok(derived::index::query(index, &source.hash_seed, &equal, range.as_ref())?)
     }
 
-    async fn run(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
+    async fn run(&self, resume: Option<&Resume>) -> Result<Received, ClientError> {
         let (table, mut route) = (self.source(), self.source().route());
         let deadline = self.table.deadline_of(self.options.timeout);
         let resume = match resume.map(Resume::place) {
@@ -411,7 +421,7 @@ impl<'a> Query<'a> {
                 consistent: self.options.consistent,
             };
             match self.options.ask(self.table, target.place, request, deadline).await {
-                Ok(page) => return Ok(page),
+                Ok(received) => return Ok(received),
                 Err(error) if table.refresh(&mut route, &error, deadline).await? => {}
                 Err(error) => return Err(error),
             }
@@ -460,18 +470,34 @@ impl<'a> Scan<'a> {
         self.pages().items()
     }
 
+    /// Reads one page, and leaves its items encoded. [`ItemRef::validate`] checks and opens such an item.
+    pub async fn send_encoded(self) -> Result<Page<Vec<u8>>, ClientError> {
+        let read = |received: &Received, options: &Options| {
+            Page::read_as(received, options, |it| Some(it.to_vec())).map_err(ClientError::Protocol)
+        };
+        self.page_as(self.options.resume.as_ref(), read).await
+    }
+
     async fn page(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
+        self.page_as(resume, Page::read).await
+    }
+
+    async fn page_as<I>(
+        &self,
+        resume: Option<&Resume>,
+        read_page: fn(&Received, &Options) -> Result<Page<I>, ClientError>,
+    ) -> Result<Page<I>, ClientError> {
         let read = async {
             if let Some(index) = self.index.filter(|_| self.options.consistent) {
                 // A row's hash differs from its item's, so no segment narrows the barrier.
                 self.clone().segment(0, 1).await_delivery(consumer_of(index)).await?;
             }
-            self.run(resume).await
+            read_page(&self.run(resume).await?, &self.options)
         };
         self.table.counted(Operation::Read, read).await
     }
 
-    async fn run(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
+    async fn run(&self, resume: Option<&Resume>) -> Result<Received, ClientError> {
         let (table, mut route) = (self.source(), self.source().route());
         let deadline = self.table.deadline_of(self.options.timeout);
         let (mut hash_first, hash_last) = segment_hashes(self.segment)?;
@@ -500,7 +526,7 @@ impl<'a> Scan<'a> {
                 resume,
             };
             match self.options.ask(self.table, target.place, request, deadline).await {
-                Ok(page) => return Ok(page),
+                Ok(received) => return Ok(received),
                 Err(error) if table.refresh(&mut route, &error, deadline).await? => {}
                 Err(error) => return Err(error),
             }
