@@ -23,6 +23,7 @@ mod disk_full;
 mod drain;
 mod drives;
 mod encryption;
+mod export;
 mod flow_control;
 mod forks;
 mod gray;

@@ -312,24 +312,17 @@ fn every_command_waits_out_a_throttle() {
 }
 
 #[test]
-fn an_export_mixes_in_no_items_of_an_earlier_export_or_of_a_recreated_table() {
+fn an_export_mixes_in_no_items_of_a_recreated_table() {
     let Some(place) = Place::new() else { return };
     let create = || place.does(&["tables", "create", "shop", "--key", "id:S", "--partitions", "1"]);
     create();
-    place.does(&["put", "shop", "{\"id\":\"old\"}"]);
-    // A command that is killed during its conversion leaves such a folder.
-    place.does(&["export", "shop", "@earlier", "--scan"]);
-    let path = |name: &str| place.dir.path().join(name);
-    fs::rename(path("earlier"), path("first.json.unfinished")).unwrap();
     let large = format!("{{\"id\":\"large\",\"x\":\"{}\"}}", "x".repeat(390_000));
     assert_eq!(code(&place.pipes(&["put", "shop"], &large)), 0);
-    place.does(&["export", "shop", "@first.json", "--scan"]);
-    assert!(fs::read_to_string(path("first.json")).unwrap().contains("large"));
 
-    // The debt of this read holds the next export back while its table is replaced.
+    // The debt of this read holds the export back while its table is replaced.
     place.set_capacity("shop", &["--read-units", "1", "--write-units", "1"]);
     place.does(&["get", "shop", "large"]);
-    let mut export = place.command(&["export", "shop", "@second.json", "--scan"]).spawn().unwrap();
+    let mut export = place.command(&["export", "shop", "@shop.json", "--scan"]).spawn().unwrap();
     let mut messages = BufReader::new(export.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(messages.next().unwrap().contains("throttled"));
     let signal = |name: &str| Command::new("kill").args([name, &export.id().to_string()]).status();
@@ -339,7 +332,7 @@ fn an_export_mixes_in_no_items_of_an_earlier_export_or_of_a_recreated_table() {
     signal("-CONT").unwrap();
     let said = String::from_iter(messages);
     assert!(!export.wait().unwrap().success() && said.contains("created again"), "{said}");
-    assert!(!path("second.json").exists());
+    assert!(!place.dir.path().join("shop.json").exists());
 }
 
 #[test]

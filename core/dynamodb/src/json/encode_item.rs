@@ -16,7 +16,7 @@ use crate::native::unreadable;
 
 /// Text is checked, and short text is copied, in blocks of this size.
 const BLOCK_BYTES: usize = 16;
-const IS_VALID: &str = "the encoding was validated";
+pub(super) const IS_VALID: &str = "the encoding was validated";
 
 /// Appends an item from a shard's reply. After an error, `out` ends with garbage.
 pub(crate) fn write_stored_item(item: &[u8], out: &mut Vec<u8>) -> Result<()> {
@@ -25,11 +25,13 @@ pub(crate) fn write_stored_item(item: &[u8], out: &mut Vec<u8>) -> Result<()> {
     written.ok_or_else(unreadable)
 }
 
-pub(crate) fn write_item(item: ItemRef<'_>, out: &mut Vec<u8>) {
+/// Appends an item as DynamoDB JSON.
+pub fn write_item(item: ItemRef<'_>, out: &mut Vec<u8>) {
     write_stored_item(item.bytes(), out).expect(IS_VALID);
 }
 
-pub(crate) fn write_value(it: ValueRef<'_>, out: &mut Vec<u8>) {
+/// Appends a value as DynamoDB JSON, such as `{"N":"1"}`.
+pub fn write_value(it: ValueRef<'_>, out: &mut Vec<u8>) {
     let (tag, payload) = Span::of_value(it);
     value(tag, payload, usize::MAX, out).expect(IS_VALID);
     out.pop();
@@ -124,7 +126,7 @@ fn set(
 }
 
 #[inline(always)]
-fn close(bracket: u8, out: &mut Vec<u8>) {
+pub(super) fn close(bracket: u8, out: &mut Vec<u8>) {
     match out.last_mut() {
         Some(last @ b',') => *last = bracket,
         _ => out.push(bracket),
@@ -132,11 +134,11 @@ fn close(bracket: u8, out: &mut Vec<u8>) {
 }
 
 #[inline(always)]
-fn number(number: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
+pub(super) fn number(number: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
     NumberRef::write_text(number.bytes(), out)
 }
 
-fn binary(binary: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
+pub(super) fn binary(binary: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
     let start = out.len();
     out.resize(start + binary.len().div_ceil(3) * 4, 0);
     BASE64_STANDARD.encode_slice(binary.bytes(), &mut out[start..]).ok().map(drop)
@@ -145,7 +147,7 @@ fn binary(binary: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
 /// Appends a string's contents. A short one is copied together with the bytes after it, which are then cut off: that
 /// takes neither a call nor a branch on its length.
 #[inline(always)]
-fn text(text: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
+pub(super) fn text(text: Span<'_>, out: &mut Vec<u8>) -> Option<()> {
     if let Some(block) = text.in_block::<BLOCK_BYTES>() {
         // The index of a word's first byte that needs an escape or is not ASCII, or 8.
         let plain_bytes = |word: [u8; 8]| {

@@ -3,7 +3,7 @@
 use forebay_core::item::{ItemRef, Value, ValueRef};
 use serde_json::value::RawValue;
 
-use super::{Document, decode_item, decode_value, write_item, write_value};
+use super::{Document, decode_item, decode_value, write_item};
 
 /// Parses one attribute value, such as `{"N":"1"}`.
 ///
@@ -13,15 +13,6 @@ pub fn value_from_json(json: &RawValue) -> Result<Value, String> {
     let encoded = Document::new(json.get()).and_then(|it| decode_value(it.root()));
     let encoded = encoded.map_err(|error| error.message)?;
     Ok(ValueRef::trusted(&encoded).to_value())
-}
-
-/// Formats one attribute value.
-#[must_use]
-pub fn value_to_json(value: &Value) -> String {
-    let (mut encoded, mut json) = (Vec::new(), Vec::new());
-    value.encode(&mut encoded);
-    write_value(ValueRef::trusted(&encoded), &mut json);
-    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 /// Parses an item into its encoding, which is the same for equal items.

@@ -15,7 +15,7 @@ use base64::prelude::BASE64_STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use forebay_core::item::{Item, ItemRef, Value};
-use forebay_dynamodb::item_to_json;
+use forebay_dynamodb::{item_to_json, write_item};
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
@@ -84,11 +84,6 @@ impl Summary {
             _ => Err("its format is unknown: export it again as DynamoDB JSON"),
         }
     }
-
-    /// Whether Forebay exported a table of this name.
-    pub fn is_of(&self, table: &str) -> bool {
-        self.table_arn.strip_prefix(ARN_PREFIX) == Some(table)
-    }
 }
 
 /// A data file.
@@ -134,9 +129,20 @@ pub fn json(value: &impl Serialize) -> String {
     serde_json::to_string_pretty(value).expect("plain data serializes") + "\n"
 }
 
+/// Appends an item as a line of a data file or of a JSON Lines file. Returns the size of the item's own JSON.
+pub fn write_line(item: ItemRef<'_>, out: &mut Vec<u8>) -> usize {
+    out.extend_from_slice(br#"{"Item":"#);
+    let start = out.len();
+    write_item(item, out);
+    let json_bytes = out.len() - start;
+    out.extend_from_slice(b"}\n");
+    json_bytes
+}
+
 /// Compresses a data file's items into `W`.
 pub struct DataEncoder<W: Write> {
     out: GzEncoder<Summed<W>>,
+    line: Vec<u8>,
     items: u64,
     /// Before compression.
     pub json_bytes: u64,
@@ -163,14 +169,15 @@ impl<W: Write> Write for Summed<W> {
 impl<W: Write> DataEncoder<W> {
     pub fn new(file: W) -> DataEncoder<W> {
         let out = GzEncoder::new(Summed { file, digest: Md5::new() }, Compression::fast());
-        DataEncoder { out, items: 0, json_bytes: 0 }
+        DataEncoder { out, line: Vec::new(), items: 0, json_bytes: 0 }
     }
 
     /// Adds an item in DynamoDB's JSON.
-    pub fn add(&mut self, item: &str) -> io::Result<()> {
+    pub fn add(&mut self, item: ItemRef<'_>) -> io::Result<()> {
         self.items += 1;
-        self.json_bytes += item.len() as u64;
-        self.out.write_all(format!("{{\"Item\":{item}}}\n").as_bytes())
+        self.line.clear();
+        self.json_bytes += write_line(item, &mut self.line) as u64;
+        self.out.write_all(&self.line)
     }
 
     /// Adds an item in Ion.

@@ -46,6 +46,19 @@ pub fn needs_quotes(cell: &str, separator: u8) -> bool {
     cell.bytes().any(|it| it == separator || SEPARATORS.contains(&it) || b"\"\r\n".contains(&it))
 }
 
+/// Appends a cell between quotes, and doubles the quotes in it.
+pub fn write_quoted(cell: &str, out: &mut Vec<u8>) {
+    // JSON has a quote every few bytes, so a search for each one would cost more than this loop.
+    let start = out.len();
+    out.resize(start + 2 * cell.len() + 2, b'"');
+    let (quoted, mut end) = (&mut out[start..], 1);
+    for byte in cell.bytes() {
+        quoted[end] = byte;
+        end += 1 + usize::from(byte == b'"');
+    }
+    out.truncate(start + end + 1);
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     CellStart,

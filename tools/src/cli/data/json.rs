@@ -15,9 +15,9 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use forebay_core::item::{Item, ItemError, Map, Number, Value};
+use forebay_core::item::{Item, ItemError, ItemRef, Map, Number, Value, ValueRef};
 use forebay_core::limits::NESTING_DEPTH_MAX;
-use forebay_dynamodb::{value_from_json, value_to_json};
+use forebay_dynamodb::{value_from_json, write_item, write_plain_value};
 use serde::de::{self, Deserializer as _, MapAccess};
 use serde_json::value::RawValue;
 
@@ -158,25 +158,14 @@ pub(crate) fn bytes(text: &str) -> Result<Vec<u8>, String> {
 
 /// Formats an item as one line.
 pub(crate) fn write(form: Form, item: &Item) -> String {
-    write_map(form, &item.0)
-}
-
-/// Formats one value.
-pub(crate) fn write_value(form: Form, value: &Value) -> String {
-    let binary = |bytes: &Vec<u8>| quoted(&BASE64_STANDARD.encode(bytes));
-    match value {
-        _ if form == Form::DynamoDb => value_to_json(value),
-        Value::S(text) => quoted(text),
-        Value::N(number) => number.to_string(),
-        Value::B(bytes) => binary(bytes),
-        Value::Bool(value) => value.to_string(),
-        Value::Null => "null".to_owned(),
-        Value::M(map) => write_map(form, map),
-        Value::L(values) => list(values.iter().map(|value| write_value(form, value))),
-        Value::Ss(members) => list(members.iter().map(|member| quoted(member))),
-        Value::Ns(members) => list(members.iter().map(Number::to_string)),
-        Value::Bs(members) => list(members.iter().map(binary)),
+    let (mut encoded, mut json) = (Vec::new(), Vec::new());
+    item.encode(&mut encoded);
+    let item = ItemRef::trusted(&encoded);
+    match form {
+        Form::Plain => write_plain_value(ValueRef::M(item.as_map()), &mut json),
+        Form::DynamoDb => write_item(item, &mut json),
     }
+    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 /// Whether plain JSON reads back as the same value: it contains no binary and no set.
@@ -187,20 +176,6 @@ pub(crate) fn is_plain(value: &Value) -> bool {
         Value::L(values) => values.iter().all(is_plain),
         _ => true,
     }
-}
-
-fn write_map(form: Form, map: &Map) -> String {
-    let member =
-        |(name, value): (&String, _)| format!("{}:{}", quoted(name), write_value(form, value));
-    format!("{{{}}}", map.iter().map(member).collect::<Vec<_>>().join(","))
-}
-
-fn list(elements: impl Iterator<Item = String>) -> String {
-    format!("[{}]", elements.collect::<Vec<_>>().join(","))
-}
-
-fn quoted(text: &str) -> String {
-    serde_json::to_string(text).expect("a string serializes")
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use forebay_core::item::ItemRef;
 use forebay_core::plural::counted;
+use forebay_net::client::availability::unix_seconds;
 use forebay_server::exit::{Exit, Failure, of_file};
 use forebay_services::backup::Source;
 use forebay_services::formats::definition::{Definition, Described};
@@ -19,6 +21,7 @@ use forebay_services::formats::without_position;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
+use super::file::Written;
 use crate::common::{read_text, write_whole};
 
 const UNFINISHED: &str = "unfinished.json";
@@ -36,6 +39,24 @@ pub(crate) struct Unfinished {
     /// The state in the archive that is exported, unless it is the live table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) source: Option<Source>,
+    /// Takes the place of `files` in an export to one file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) written: Option<Written>,
+}
+
+impl Unfinished {
+    /// An export that starts now.
+    pub(crate) fn new(table: &str, created_unix_millis: u64, source: Option<Source>) -> Unfinished {
+        Unfinished {
+            table: table.to_owned(),
+            created_unix_millis,
+            started_unix_seconds: unix_seconds(),
+            resume: None,
+            files: Vec::new(),
+            source,
+            written: None,
+        }
+    }
 }
 
 /// A folder that has an export, or gets one.
@@ -114,7 +135,7 @@ impl Folder {
         unfinished: &Unfinished,
         definition: &Definition,
         [start, end]: [String; 2],
-    ) -> Result<Summary, Failure> {
+    ) -> Result<(), Failure> {
         let Unfinished { table, files, .. } = unfinished;
         let summary =
             Summary::new(format!("{ARN_PREFIX}{table}"), "", files, [start.clone(), end, start]);
@@ -122,8 +143,7 @@ impl Folder {
             write_whole(&self.path.join(name), &text)?;
         }
         let path = self.path.join(UNFINISHED);
-        fs::remove_file(&path).map_err(of_file(&path))?;
-        Ok(summary)
+        fs::remove_file(&path).map_err(of_file(&path))
     }
 
     /// The summary of an export that this program can read.
@@ -220,7 +240,7 @@ impl DataWriter {
     }
 
     /// Adds an item in DynamoDB's JSON.
-    pub(crate) fn add(&mut self, item: &str) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, item: ItemRef<'_>) -> Result<(), Failure> {
         self.encoder.add(item).map_err(of_file(&self.path))
     }
 

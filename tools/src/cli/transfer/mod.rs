@@ -1,7 +1,7 @@
 //! `export` and `import`: whole tables as files.
 //!
 //! ```text
-//!   table ── scan ──► folder, as DynamoDB exports to S3 ──► one CSV or JSON file
+//!   table ── archive or scan ──► folder, as DynamoDB exports to S3, or one CSV or JSON file
 //!   table ◄── store ◄── check ◄── folder, file or standard input
 //! ```
 //!
@@ -11,7 +11,8 @@
 //! | [`declared`] | tables and their items from templates, for `tables create --from` and `dev --init` |
 //! | `on_nodes` | has the nodes export to a bucket, or import from one |
 //! | `folder`, `input` | an export's folder; a file that is imported |
-//! | `output` | converts a folder to one file |
+//! | `output` | passes an export's items to a folder or a file, and records its checkpoints |
+//! | `file`, `stream` | an export as one file; that file's bytes |
 //! | `source` | what is imported; the check that precedes the first write |
 //! | `store` | sorted writes, and the record from which a killed import resumes |
 //! | `duplicates` | finds repeated keys in bounded memory |
@@ -19,13 +20,14 @@
 //! | `capacity`, `settings` | read and restore a table's definition |
 //!
 //! An import reads its source twice, so an invalid file stores nothing. Both commands resume when they are repeated
-//! after a kill: an export after its last complete data file, an import after its last complete batch.
+//! after a kill: an export after its last checkpoint, an import after its last complete batch.
 
 mod capacity;
 mod csv;
 pub(crate) mod declared;
 mod duplicates;
 mod export;
+mod file;
 mod folder;
 mod import;
 mod input;
@@ -35,6 +37,7 @@ mod output;
 mod settings;
 mod source;
 mod store;
+mod stream;
 #[cfg(test)]
 mod tests;
 

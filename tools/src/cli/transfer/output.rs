@@ -1,27 +1,26 @@
-//! The formats of `export`, and the conversion of a finished folder to one file.
+//! Where `export` writes its items: a folder or one file. Records the checkpoints from which a killed export resumes.
 
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use forebay_core::item::Item;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use forebay_core::item::ItemRef;
+use forebay_core::plural::counted;
 use forebay_core::table::KeySchema;
+use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
+use serde::{Deserialize, Serialize};
 
-use super::folder::Folder;
-use super::source::Source;
-use super::{csv, with_suffix};
-use crate::cli::data::json::{self, Form};
-use crate::cli::data::of_file;
-use crate::cli::progress::Progress;
+use super::definition::Definition;
+use super::file::{FileTarget, FileWriter};
+use super::folder::{DataWriter, Folder, Unfinished};
+use super::settings;
 
 /// Extensions of formats that `export` does not write. A folder of such a name would be a surprise.
 const UNSUPPORTED: [&str; 10] =
     ["gz", "ion", "ods", "parquet", "txt", "xls", "xlsx", "xml", "zip", "zst"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub(super) enum Format {
     Folder,
     Csv,
@@ -60,116 +59,161 @@ impl Format {
     }
 }
 
-/// A finished folder, to be written as one file.
-pub(super) struct Conversion {
-    source: Source,
-    schema: KeySchema,
-    item_count: u64,
-    format: Format,
-    options: csv::WriteOptions,
+pub(super) enum Target {
+    Folder(Folder),
+    File(FileTarget),
 }
 
-impl Conversion {
-    pub(super) fn new(
-        folder: &Folder,
-        format: Format,
-        options: &csv::WriteOptions,
-    ) -> Result<Conversion, Failure> {
-        let Some(schema) = folder.table()?.map(|it| it.schema) else {
-            let message = format!("{} is incomplete: remove it", folder.path().display());
-            return Err(Failure::new(Exit::Damage, message));
-        };
-        let separator = options.separator.or((format == Format::Tsv).then_some(b'\t'));
-        Ok(Conversion {
-            source: Source::of_folder(folder.clone(), String::new())?,
-            schema,
-            item_count: folder.summary()?.item_count,
-            format,
-            options: csv::WriteOptions { separator, ..*options },
-        })
-    }
-
-    /// Writes the file, which gets its name only when it is complete. `-` is standard output. Returns the
-    /// attributes that `import` would not read back equal.
-    pub(super) fn write_to(&self, path: &Path) -> Result<Vec<String>, Failure> {
-        if path == Path::new("-") {
-            let mut out = BufWriter::new(Stdout);
-            let lossy = self.write(&mut out, path)?;
-            return out.flush().map(|()| lossy).map_err(of_file(path));
+impl Target {
+    /// The last checkpoint of a killed export.
+    pub(super) fn unfinished(&self) -> Result<Option<Unfinished>, Failure> {
+        match self {
+            Target::Folder(folder) => folder.unfinished(),
+            Target::File(file) => file.unfinished(),
         }
-        let new = with_suffix(path, ".new");
-        let mut out = BufWriter::new(File::create(&new).map_err(of_file(&new))?);
-        let lossy = if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("gz")) {
-            let mut compressed = GzEncoder::new(&mut out, Compression::fast());
-            let lossy = self.write(&mut compressed, &new)?;
-            compressed.finish().map_err(of_file(&new))?;
-            lossy
-        } else {
-            self.write(&mut out, &new)?
-        };
-        out.flush().and_then(|()| out.get_ref().sync_all()).map_err(of_file(&new))?;
-        fs::rename(&new, path).map(|()| lossy).map_err(of_file(path))
     }
 
-    fn write(&self, out: &mut dyn Write, path: &Path) -> Result<Vec<String>, Failure> {
-        let mut write = |text: &str| out.write_all(text.as_bytes()).map_err(of_file(path));
-        let typed = |item: &Item| json::write(Form::DynamoDb, item);
-        match self.format {
-            Format::Csv | Format::Tsv => {
-                // The header depends on every item.
-                let mut layout = csv::Layout::new(&self.schema, self.options);
-                self.each("finding columns", |item, _| {
-                    layout.add(item);
-                    Ok(())
-                })?;
-                write(&layout.header())?;
-                self.each("writing", |item, is_last| write(&layout.row(item, is_last)))?;
-                return Ok(layout.lossy_attributes());
-            }
-            Format::Json => {
-                write(&format!("{{\"Count\":{},\"Items\":[\n", self.item_count))?;
-                self.each("writing", |item, is_last| {
-                    write(&(typed(item) + if is_last { "\n" } else { ",\n" }))
-                })?;
-                write("]}\n")?;
-            }
-            // `import` rejects a file without any bytes.
-            _ if self.item_count == 0 => write("\n")?,
-            _ => {
-                self.each("writing", |item, _| write(&format!("{{\"Item\":{}}}\n", typed(item))))?
-            }
+    /// What the user removes to start over.
+    fn checkpoint_path(&self) -> PathBuf {
+        match self {
+            Target::Folder(folder) => folder.path().to_owned(),
+            Target::File(file) => file.checkpoint_path(),
         }
-        Ok(Vec::new())
     }
 
-    /// Passes each item, and whether it is the last.
-    fn each(
-        &self,
-        step: &'static str,
-        mut visit: impl FnMut(&Item, bool) -> Result<(), Failure>,
+    pub(super) fn of_another_table(&self) -> Failure {
+        let message = format!(
+            "{} holds an unfinished export of another table or time: remove it, or choose another name",
+            self.checkpoint_path().display()
+        );
+        Failure::new(Exit::Usage, message)
+    }
+
+    pub(super) fn cannot_resume(&self) -> Failure {
+        let message = format!("{} cannot be resumed: remove it", self.checkpoint_path().display());
+        Failure::new(Exit::Damage, message)
+    }
+
+    pub(super) fn of_recreated_table(&self, table: &str) -> Failure {
+        let (mut message, path) =
+            (format!("table {table} was deleted and created again"), self.checkpoint_path());
+        if path.exists() {
+            message += &format!(": remove {}", path.display());
+        }
+        Failure::new(Exit::Other, message)
+    }
+}
+
+enum Writer<'a> {
+    /// With the data file that is under way.
+    Folder(&'a Folder, Option<Box<DataWriter>>),
+    File(Box<FileWriter>),
+}
+
+/// An export that is under way.
+pub(super) struct Output<'a> {
+    target: &'a Target,
+    writer: Writer<'a>,
+    state: Unfinished,
+    checkpoint_bytes: u64,
+    items: u64,
+}
+
+impl<'a> Output<'a> {
+    /// Continues after the state's checkpoint, if it has one.
+    pub(super) fn begin(
+        target: &'a Target,
+        state: Unfinished,
+        schema: &KeySchema,
+        checkpoint_bytes: u64,
+    ) -> Result<Output<'a>, Failure> {
+        let (items, writer) = match target {
+            Target::Folder(folder) => {
+                folder.remember(&state)?;
+                (state.files.iter().map(|file| file.item_count).sum(), Writer::Folder(folder, None))
+            }
+            Target::File(file) => {
+                let writer = FileWriter::begin(file.clone(), schema, state.written)?;
+                (writer.items(), Writer::File(Box::new(writer)))
+            }
+        };
+        if items > 0 {
+            console::note(&format!("resuming after {}", counted(items, "item")));
+        }
+        Ok(Output { target, writer, state, checkpoint_bytes, items })
+    }
+
+    /// Includes the items before the checkpoint that it has resumed from.
+    pub(super) fn items(&self) -> u64 {
+        self.items
+    }
+
+    pub(super) fn resume_key(&self) -> Result<Option<Vec<u8>>, Failure> {
+        let decode = |text| BASE64_STANDARD.decode(text).map_err(|_| self.target.cannot_resume());
+        self.state.resume.as_ref().map(decode).transpose()
+    }
+
+    /// Adds an encoded item.
+    pub(super) fn add(&mut self, item: &[u8]) -> Result<(), Failure> {
+        let invalid = |error| {
+            let origin = if self.state.source.is_some() { "an archived" } else { "a scanned" };
+            Failure::new(Exit::Damage, format!("{origin} item is invalid: {error}"))
+        };
+        let item = ItemRef::validate(item).map_err(invalid)?;
+        self.items += 1;
+        match &mut self.writer {
+            Writer::Folder(_, Some(file)) => file.add(item),
+            Writer::Folder(folder, none) => {
+                none.insert(DataWriter::create(folder, self.state.files.len())?.into()).add(item)
+            }
+            Writer::File(file) => file.add(item),
+        }
+    }
+
+    /// All items up to this key are added. Records a checkpoint if one is due, which ends a folder's data file.
+    pub(super) fn reached(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let pending_bytes = match &self.writer {
+            Writer::Folder(_, file) => file.as_ref().map(|it| it.json_bytes()),
+            Writer::File(file) => file.pending_bytes(),
+        };
+        if pending_bytes.is_none_or(|bytes| bytes < self.checkpoint_bytes) {
+            return Ok(());
+        }
+        self.state.resume = Some(BASE64_STANDARD.encode(key));
+        match &mut self.writer {
+            Writer::Folder(folder, file) => {
+                self.state.files.extend(file.take().map(|it| it.finish()).transpose()?);
+                folder.remember(&self.state)
+            }
+            Writer::File(file) => file.checkpoint(&mut self.state),
+        }
+    }
+
+    /// Completes the export of a table that was read during `span`, and notes what a file lacks.
+    pub(super) fn finish(
+        mut self,
+        definition: &Definition,
+        span: [String; 2],
     ) -> Result<(), Failure> {
-        let mut progress = Progress::new(step, self.item_count);
-        self.source.read(&self.schema, &mut |position, _, item| {
-            progress.update(position.item, position.item);
-            visit(&item, position.item == self.item_count)
-        })?;
-        Ok(())
-    }
-}
-
-/// Standard output, where a reader that left early (`| head`) is no error.
-struct Stdout;
-
-impl Write for Stdout {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match io::stdout().write_all(bytes) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
-            _ => Ok(bytes.len()),
+        let lossy = match self.writer {
+            Writer::Folder(folder, mut file) => {
+                // An empty table has one empty file.
+                if file.is_none() && self.state.files.is_empty() {
+                    file = Some(DataWriter::create(folder, 0)?.into());
+                }
+                self.state.files.extend(file.map(|it| it.finish()).transpose()?);
+                return folder.finish(&self.state, definition, span);
+            }
+            Writer::File(file) => file.finish()?,
+        };
+        let omitted = settings::names(&definition.settings);
+        settings::note("a file has only the items; an export to a folder also keeps", &omitted);
+        if !lossy.is_empty() {
+            console::note(&format!(
+                "CSV without types does not import back unchanged (attributes: {}); omit --no-types to keep every value",
+                lossy.join(", ")
+            ));
         }
-    }
-
-    /// Every format ends with a line break, which flushes standard output.
-    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }

@@ -14,8 +14,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use forebay_core::item::{Number, Value};
 
 use super::ReadOptions;
@@ -34,18 +32,9 @@ impl Kind {
     pub(super) const S: Kind = Kind("S");
     pub(super) const NULL: Kind = Kind("NULL");
     pub(super) const AUTO: Kind = Kind("AUTO");
-    const DYNAMODB: Kind = Kind("DYNAMODB");
 
     pub(super) fn named(name: &str) -> Option<Kind> {
         Kind::NAMES.into_iter().find(|it| *it == name).map(Kind)
-    }
-
-    /// The type of a column that keeps the value intact.
-    pub(super) fn of(value: &Value) -> Kind {
-        match value {
-            Value::M(_) | Value::L(_) if !json::is_plain(value) => Kind::DYNAMODB,
-            _ => Kind(value.type_name()),
-        }
     }
 
     pub(super) fn is_set(self) -> bool {
@@ -71,17 +60,6 @@ impl Kind {
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.0)
-    }
-}
-
-/// The text of a value in a column of this type, or in one without a type.
-pub(super) fn format(value: &Value, kind: Option<Kind>) -> String {
-    match value {
-        _ if kind == Some(Kind::DYNAMODB) => json::write_value(Form::DynamoDb, value),
-        Value::S(text) => text.clone(),
-        Value::B(bytes) => BASE64_STANDARD.encode(bytes),
-        Value::Null if kind.is_none() => String::new(),
-        _ => json::write_value(Form::Plain, value),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Files as people bring them, read without a node.
 
 mod csv;
+mod file;
 mod folder;
 mod json;
 mod round_trip;
@@ -13,7 +14,7 @@ use encoding_rs::Encoding;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use forebay_core::admission::Capacity;
-use forebay_core::item::Item;
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::table::{KeySchema, KeyType, TableSettings};
 use forebay_server::exit::Failure;
 
@@ -21,7 +22,7 @@ use super::csv::ReadOptions;
 use super::definition::Definition;
 use super::folder::{DataWriter, Folder, Unfinished};
 use super::source::Source;
-use crate::cli::data::json::{Form, members, read, write};
+use crate::cli::data::json::{Form, members, read};
 
 /// The options of `import` that affect reading.
 #[derive(Parser)]
@@ -104,19 +105,12 @@ fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 /// Writes a finished export with one data file for each part.
 fn export(path: &Path, schema: &KeySchema, capacity: Capacity, parts: &[&[Item]]) -> Folder {
     let folder = Folder::new(path.to_owned());
-    let mut state = Unfinished {
-        table: "shop".to_owned(),
-        created_unix_millis: 7,
-        started_unix_seconds: 7,
-        resume: None,
-        files: Vec::new(),
-        source: None,
-    };
+    let mut state = Unfinished::new("shop", 7, None);
     folder.remember(&state).unwrap();
     for part in parts {
         let mut file = DataWriter::create(&folder, state.files.len()).unwrap();
         for item in *part {
-            file.add(&write(Form::DynamoDb, item)).unwrap();
+            file.add(ItemRef::trusted(&item.to_bytes().unwrap())).unwrap();
         }
         state.files.push(file.finish().unwrap());
     }

@@ -11,8 +11,9 @@ use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 
 use super::super::csv::WriteOptions;
+use super::super::file::{FileTarget, FileWriter};
 use super::super::key_attributes;
-use super::super::output::{Conversion, Format};
+use super::super::output::Format;
 use super::*;
 
 /// Fragments that mean something to CSV, to a spreadsheet or to `import`.
@@ -108,11 +109,21 @@ fn capacity() -> impl Strategy<Value = Capacity> {
     prop_oneof![Just(Capacity::Unmetered), Just(Capacity::OnDemand), provisioned]
 }
 
-/// Converts a folder, and returns the file with the attributes that are reported as lossy.
-fn convert(folder: &Folder, name: &str, options: WriteOptions) -> (Vec<u8>, Vec<String>) {
-    let path = folder.path().join(name);
-    let conversion = Conversion::new(folder, Format::of(&path, "shop").unwrap(), &options);
-    let lossy = conversion.unwrap().write_to(&path).unwrap();
+/// Exports to a file, and returns it with the attributes that are reported as lossy.
+fn exported(
+    schema: &KeySchema,
+    items: &[Item],
+    name: &str,
+    csv: WriteOptions,
+) -> (Vec<u8>, Vec<String>) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(name);
+    let target = FileTarget { format: Format::of(&path, "shop").unwrap(), path: path.clone(), csv };
+    let mut writer = FileWriter::begin(target, schema, None).unwrap();
+    for item in items {
+        writer.add(ItemRef::trusted(&item.to_bytes().unwrap())).unwrap();
+    }
+    let lossy = writer.finish().unwrap();
     (fs::read(path).unwrap(), lossy)
 }
 
@@ -145,7 +156,7 @@ proptest! {
             ("t.csv", plain),
             ("t.tsv", WriteOptions { spreadsheet: true, ..plain }),
         ] {
-            let (file, lossy) = convert(&folder, name, options);
+            let (file, lossy) = exported(&schema, &items, name, options);
             let expected = Imported { items: items.clone(), replaced: 0, notes: String::new() };
             let shown = String::from_utf8_lossy(&file);
             prop_assert_eq!(import_as(&schema, &file, ""), Ok(expected), "{}: {:?}", name, shown);
@@ -153,7 +164,7 @@ proptest! {
         }
 
         // Without types, exactly the attributes that `export` names are different.
-        let (file, lossy) = convert(&folder, "plain.csv", WriteOptions { no_types: true, ..plain });
+        let (file, lossy) = exported(&schema, &items, "plain.csv", WriteOptions { no_types: true, ..plain });
         let shown = String::from_utf8_lossy(&file);
         match import_as(&schema, &file, "") {
             Ok(imported) => {
@@ -189,9 +200,9 @@ proptest! {
 #[test]
 fn texts_stay_text_in_a_spreadsheet() {
     let item = r#"{"id":"=1+1","+a":"@SUM(A1)","b":" -2","c":"'=x","n":-5,"long":1234567890123,"zip":"01234"}"#;
-    let dir = tempfile::tempdir().unwrap();
-    let folder = export(dir.path(), &by_id(), Capacity::Unmetered, &[&items(&[item])]);
-    let written = |options| String::from_utf8(convert(&folder, "t.csv", options).0).unwrap();
+    let written = |options| {
+        String::from_utf8(exported(&by_id(), &items(&[item]), "t.csv", options).0).unwrap()
+    };
     assert_eq!(
         written(WriteOptions { no_types: true, ..WriteOptions::default() }),
         "id,' +a,b,c,long,n,zip\n' =1+1,' @SUM(A1),'  -2,'=x,1234567890123,-5,01234\n"
@@ -208,11 +219,13 @@ fn a_last_item_that_resembles_a_total_or_a_header_comes_back() {
     let full = ["a", "b", "c"].map(|id| format!(r#"{{"id":"{id}","n":"1","x":"y"}}"#));
     for last in [r#"{"id":"z"}"#, r#"{"id":"Total","n":"3","x":"4"}"#, r#"{"id":"id","n":"n"}"#] {
         let items = items(&[&full[0], &full[1], &full[2], last]);
-        let dir = tempfile::tempdir().unwrap();
-        let folder = export(dir.path(), &by_id(), Capacity::Unmetered, &[&items]);
         for no_types in [false, true] {
-            let (file, _) =
-                convert(&folder, "t.csv", WriteOptions { no_types, ..Default::default() });
+            let (file, _) = exported(
+                &by_id(),
+                &items,
+                "t.csv",
+                WriteOptions { no_types, ..Default::default() },
+            );
             assert_eq!(import(file, "").unwrap().items, items);
         }
     }

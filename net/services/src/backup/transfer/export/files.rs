@@ -9,7 +9,6 @@ use forebay_archive::{
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::table::KeySchema;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
-use forebay_dynamodb::item_to_json;
 use forebay_dynamodb::transfer::{Direction, Transfer};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
@@ -190,7 +189,7 @@ impl Files {
 
     fn add_item(&self, item: &[u8], file: &mut Encoder) -> io::Result<()> {
         let item = ItemRef::validate(item).map_err(io::Error::other)?;
-        if self.export.request.is_ion { file.add_ion(item) } else { file.add(&item_to_json(item)) }
+        if self.export.request.is_ion { file.add_ion(item) } else { file.add(item) }
     }
 
     fn add_change(
