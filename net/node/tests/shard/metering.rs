@@ -626,7 +626,7 @@ fn a_shard_whose_disk_hangs_does_not_report_that_it_is_serving() {
     let mut sim = Sim::new(SimConfig::SMALL, 14);
     let (client, command) = (sim.connect(0), serde_json::to_vec(&AdminCommand::Load).unwrap());
     for (hung_since, phase) in [(0, "serving"), (1, "disk hangs")] {
-        sim.metrics.disk_hung_since_boottime_nanoseconds.set(hung_since);
+        sim.hosts[0].metrics.disk_hung_since_boottime_nanoseconds.set(hung_since);
         let Reply::Admin(answer) = sim.call(client, &AdminRequest { command: &command }) else {
             panic!("it answers");
         };
