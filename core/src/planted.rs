@@ -381,6 +381,10 @@ bugs! {
         RestoreToOwnLatest,
         /// A restored table opens when its first key range is complete.
         OpenAfterOneRange,
+        /// Rule (unlogged base): a pump completes an unlogged base although an upload has failed.
+        CompleteUnstoredBase,
+        /// Each slice of an unlogged base lacks its last item.
+        ShortenUnloggedSlices,
         /// Retention deletes what a backup or a job has pinned.
         IgnorePins,
         /// Rule (renewed items): a sweep deletes an expired item although a write in flight renews it.

@@ -288,6 +288,38 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
 
 #[tokio::test]
 #[cfg_attr(quick, ignore = "slow")]
+async fn a_restored_table_passes_through_the_wal_once_and_is_restorable_without_its_source() {
+    let Some(dir) = scratch() else { return };
+    let (node, client) = start(dir.path(), "data").await;
+    let run = |line: &str| run(&node, line);
+    let wal_bytes = || -> u64 {
+        let series = |shard| format!("forebay_shard_log_written_bytes_total{{shard=\"{shard}\"}}");
+        (0..2).map(|shard| node.metric(&series(shard))).sum()
+    };
+    wait_for("archiving", || code(&run("backup list")) == 0);
+    let table = create(&client, "orders", 3).await;
+    let put = |n| {
+        BatchWrite::Put(Item::new().with("id", format!("{n}")).with("body", "x".repeat(10_000)))
+    };
+    let results = table.batch_write(&(0..ITEMS).map(put).collect::<Vec<_>>()).await.unwrap();
+    assert!(results.iter().all(Result::is_ok));
+    let items = stdout(&well(run("export orders - --scan")));
+    well(run("backup create orders monday"));
+    delete(&client, "orders").await;
+
+    let before = wal_bytes();
+    well(run("restore orders --to copy --backup monday"));
+    well(run("backup delete orders monday --yes"));
+    wait_for("the copy's base", || code(&run("export copy -")) == 0);
+    let bytes_per_item = (wal_bytes() - before) / ITEMS as u64;
+    assert!((10_000..15_000).contains(&bytes_per_item), "{bytes_per_item} bytes for each item");
+    assert!(stdout(&well(run("export copy -"))) == items);
+    well(run("archive verify copy"));
+    node.stop();
+}
+
+#[tokio::test]
+#[cfg_attr(quick, ignore = "slow")]
 async fn an_excluded_table_stays_for_its_backup_and_only_a_command_deletes_unexplained_chunks() {
     let Some(dir) = scratch() else { return };
     let (node, client) = start(dir.path(), "data").await;

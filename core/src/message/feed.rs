@@ -5,7 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::SurveyScope;
 use crate::changes::feed::FeedStatus;
 
-/// The reply is a [`FeedReply`]. Every request may be repeated.
+/// The reply is a [`FeedReply`]. Every request may be repeated without harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedRequest {
     /// Lists the table partitions that this shard leads. It fails if they do not fit in a frame.
@@ -73,6 +73,17 @@ pub enum FeedCommand {
         /// The record's timestamp is at least this.
         time_micros: u64,
     },
+    /// Logs nothing. The reply has the next record of the run's [unlogged base](crate::changes::feed::UnloggedBase),
+    /// or no record if the pump must ask again. It needs cluster version 18, like the next command. A repetition fails.
+    ReadBase {
+        /// Of the base's last record that the pump has received; 0 begins the base.
+        hash: u64,
+    },
+    /// Completes the run's base, because the archive has stored all records of the unlogged one.
+    CompleteBase {
+        /// Of the last of those records.
+        hash: u64,
+    },
 }
 
 /// The reply to every [`FeedRequest`].
@@ -82,7 +93,7 @@ pub struct FeedReply {
     pub now_micros: u64,
     /// Of a list, all partitions; of a command, its partition after the command.
     pub partitions: Vec<PartitionFeed>,
-    /// Of a read: [`Records`](crate::changes::feed::Records). Of a list: where the next page starts, if one follows, as a
+    /// Of a read, also of a base: [`Records`](crate::changes::feed::Records). Of a list: where the next page starts, if one follows, as a
     /// little-endian u64. Of a survey: its [`Survey`](super::Survey), in JSON.
     pub records: Vec<u8>,
 }

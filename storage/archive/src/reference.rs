@@ -454,7 +454,7 @@ impl Reference<'_> {
             let anchors = index.snapshots.iter().filter_map(|it| Some(it.anchor(run.id)?.mark));
             let absent = Run::new(run.id);
             let found = actual.run(run.id).unwrap_or(&absent);
-            for start in self.timeline.begin_of(run).into_iter().chain(anchors) {
+            for start in index.begin_of(run).into_iter().chain(anchors) {
                 let after = found.reach(start);
                 let known = expected.run(run.id).unwrap_or(&absent).reach(start);
                 if after.position < run.reach(start).position.min(known.position) {

@@ -109,6 +109,9 @@ pub(crate) struct Run {
     pub(crate) begin: Option<Begin>,
     /// When its base became complete.
     pub(crate) complete_micros: Option<u64>,
+    /// If its base is [unlogged](RunId::unlogged_base): the position of that base's last record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unlogged_base_end: Option<u64>,
     pub(crate) stop: Option<GapCause>,
     /// By time. Splits only narrow the range.
     pub(crate) coverage: Vec<Coverage>,
@@ -134,6 +137,7 @@ impl Run {
             id,
             begin: None,
             complete_micros: None,
+            unlogged_base_end: None,
             stop: None,
             coverage: Vec::new(),
             spans: Vec::new(),
@@ -181,6 +185,7 @@ impl Run {
     pub(crate) fn merge(&mut self, other: Run) {
         (self.begin, self.stop) = (other.begin.or(self.begin), other.stop.or(self.stop));
         self.complete_micros = self.complete_micros.into_iter().chain(other.complete_micros).min();
+        self.unlogged_base_end = other.unlogged_base_end.or(self.unlogged_base_end);
         self.segment_micros_max = self.segment_micros_max.max(other.segment_micros_max);
         self.recovered_micros = self.recovered_micros.max(other.recovered_micros);
         self.note_written(other.written_micros, other.written);
@@ -232,13 +237,22 @@ impl Run {
                 let previous_stop = previous_stop.map(GapCause::from);
                 self.begin = Some(Begin { start: Mark::before(record), parent, previous_stop });
             }
+            (Event::BaseStored(position), _) => self.unlogged_base_end = Some(position),
             (_, Stop::Stopped { reason, .. }) => self.stop = Some(reason.into()),
             _ => {}
         }
         if state.base == Base::Complete && self.complete_micros.is_none_or(|it| time_micros < it) {
             self.complete_micros = Some(time_micros);
         }
-        self.cover(range, until_micros);
+        // An unlogged base has no writes, so it proves nothing about any time.
+        if !self.id.is_unlogged_base() {
+            self.cover(range, until_micros);
+        }
+    }
+
+    /// Whether segments of an unlogged base may still arrive. A split's child always logs its base.
+    pub(crate) fn may_await_unlogged_base(&self) -> bool {
+        self.complete_micros.is_none() && self.begin.is_none_or(|it| it.parent.is_none())
     }
 
     pub(crate) fn cover(&mut self, range: KeyRange, until_micros: u64) {

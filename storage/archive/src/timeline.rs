@@ -12,7 +12,8 @@
 //! routes cover every key then (**Rule (coverage)**). A route ends at the closed time of its last record, since a
 //! transaction that has locks there may still commit at any later time (**Rule (closed time)**). A
 //! [heartbeat](crate::Heartbeat) for that record extends it. After a recovery, the runs of the lost members are
-//! [excluded](crate::index::histories) (**Rule (one history)**).
+//! [excluded](crate::index::histories) (**Rule (one history)**). If a run's base is
+//! [unlogged](RunId::unlogged_base), the route passes through all of that base first (**Rule (unlogged base)**).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +54,7 @@ pub struct Gap {
 pub(crate) struct Leg {
     pub(crate) run: RunId,
     pub(crate) start: Mark,
-    /// Of an ancestor: its last record before the split. Of an idle run: its last record.
+    /// Of an ancestor: its last record before the split. Of an idle run or an unlogged base: its last record.
     pub(crate) end_position: Option<u64>,
 }
 
@@ -125,7 +126,10 @@ impl Archive {
     ) -> Result<Timeline, Error> {
         index.refresh(self, table).await?;
         // A listing is not atomic, so a second one may fill a hole.
-        if index.runs.iter().any(|run| run.spans.len() > 1 || run.begin.is_none()) {
+        let has_hole = |run: &Run| {
+            run.spans.len() > 1 || run.begin.is_none() || index.lacks_unlogged_base(run)
+        };
+        if index.runs.iter().any(has_hole) {
             index.refresh(self, table).await?;
         }
         let (findings, unreadable) = self.table_folder(table).findings().await?;
@@ -274,7 +278,7 @@ impl Timeline {
         let mut narrowed = self.clone();
         narrowed.index.runs.retain_mut(|run| {
             run.coverage.retain_mut(|it| stretch(&mut it.range));
-            !run.coverage.is_empty()
+            !run.coverage.is_empty() || run.id.is_unlogged_base()
         });
         for exclusions in narrowed.exclusions.0.values_mut() {
             exclusions.retain_mut(|(part, _)| stretch(part));
@@ -402,6 +406,7 @@ impl Timeline {
         self.index
             .runs
             .iter()
+            .filter(|run| !run.id.is_unlogged_base())
             .filter_map(|run| Some(self.clamped(run, run.end()?.time_micros)))
             .max()
     }
@@ -487,7 +492,10 @@ impl Timeline {
                 problems.push(error.clone());
             }
         }
-        for run in &self.index.runs {
+        for run in self.index.runs.iter().filter(|run| !run.id.is_unlogged_base()) {
+            if self.index.lacks_unlogged_base(run) {
+                problems.push(format!("{}: the base of group {}", GapCause::Lost, run.id.group));
+            }
             let holes = run.spans.iter().rev().skip(1).map(|(_, end)| (*end, GapCause::Lost));
             for (after, cause) in holes.chain(run.breaks.iter().map(|it| (it.after, it.cause))) {
                 let is_found = self.findings.iter().any(
@@ -513,12 +521,15 @@ impl Timeline {
     pub fn broken_runs(&self) -> Vec<RunId> {
         let is_broken = |run: &&Run| {
             let anchor = self.index.snapshots.last().and_then(|it| it.anchor(run.id));
-            let start = anchor.map(|anchor| anchor.mark).or(self.begin_of(run));
+            let begin = self.index.begin_of(run).filter(|_| !self.index.lacks_unlogged_base(run));
+            let start = anchor.map(|anchor| anchor.mark).or(begin);
             let reach = start.map(|start| run.reach(start).position);
             run.stop.is_none() && reach < run.end().map(|end| end.position)
         };
         let groups = self.index.runs.chunk_by(|a, b| a.id.group == b.id.group);
-        let is_current = |run: &&Run| self.exclusions.superseded_micros(run).is_none();
+        let is_current = |run: &&Run| {
+            !run.id.is_unlogged_base() && self.exclusions.superseded_micros(run).is_none()
+        };
         let newest = groups
             .filter_map(|runs| runs.iter().filter(is_current).max_by_key(|run| run.start_micros()));
         // While its rival continues, a new run would be ambiguous too.
@@ -532,12 +543,6 @@ impl Timeline {
         });
         let broken = newest.filter(is_broken).chain(last.map(|it| it.0));
         Vec::from_iter(BTreeSet::from_iter(broken.map(|run| run.id)))
-    }
-
-    /// Before the run's first record, unless that has expired.
-    pub(crate) fn begin_of(&self, run: &Run) -> Option<Mark> {
-        let start = run.begin?.start;
-        (start.time_micros.saturating_add(1) >= self.index.expired_micros).then_some(start)
     }
 
     /// The routes to the run's items while `snapshot` is the newest, shortest first.
@@ -561,11 +566,11 @@ impl Timeline {
         if let Some((snapshot, anchor)) = snapshot.and_then(|it| Some((it, it.anchor(run.id)?))) {
             return vec![route(true, Vec::new(), anchor.mark, snapshot.name.micros)];
         }
-        let Some(start) = self.begin_of(run) else { return Vec::new() };
+        let Some(start) = self.index.begin_of(run) else { return Vec::new() };
         let complete_micros =
             if is_careless { Some(start.time_micros) } else { run.complete_micros };
-        let mut routes =
-            Vec::from_iter(complete_micros.map(|it| route(false, Vec::new(), start, it)));
+        let own = complete_micros.zip(self.index.base_legs(run));
+        let mut routes = Vec::from_iter(own.map(|(from, legs)| route(false, legs, start, from)));
 
         let Some(split) = run.begin.and_then(|begin| begin.parent) else { return routes };
         let parent = self.index.run(split.run).filter(|it| it.start_micros() < start.time_micros);
@@ -730,6 +735,28 @@ impl Timeline {
             Some(Some(begin)) => begin.previous_stop.unwrap_or(GapCause::BaseIncomplete),
         };
         run.stop.unwrap_or(unfinished)
+    }
+}
+
+impl Index {
+    /// Before the run's first record, unless that has expired.
+    pub(crate) fn begin_of(&self, run: &Run) -> Option<Mark> {
+        let start = run.begin?.start;
+        (start.time_micros.saturating_add(1) >= self.expired_micros).then_some(start)
+    }
+
+    /// What a route from the run's base reads before the run itself: the unlogged base, if the run has one. None if
+    /// records of that base are missing.
+    fn base_legs(&self, run: &Run) -> Option<Vec<Leg>> {
+        let Some(end_position) = run.unlogged_base_end else { return Some(Vec::new()) };
+        let base = self.run(run.id.unlogged_base())?;
+        let start = self.begin_of(base).filter(|it| base.reach(*it).position >= end_position)?;
+        Some(vec![Leg { run: base.id, start, end_position: Some(end_position) }])
+    }
+
+    /// Whether records of the run's unlogged base are missing, although the run's start has not expired.
+    fn lacks_unlogged_base(&self, run: &Run) -> bool {
+        self.begin_of(run).is_some() && self.base_legs(run).is_none()
     }
 }
 

@@ -543,6 +543,12 @@ pub struct Stats {
     pub idle_periods: u64,
     /// Tables that were restored into the cluster, and read back.
     pub restored_tables: u64,
+    /// Restores of those tables, from their own archives, that equalled the chosen history.
+    pub restores_of_restored: u64,
+    /// The unlogged bases that pumps have begun to read.
+    pub unlogged_bases_begun: u64,
+    /// Those that they have completed.
+    pub unlogged_bases: u64,
     /// Restores of backups whose objects only a pin has kept from expiring.
     pub pinned_restores: u64,
     /// The most gaps that the archive had at one time.

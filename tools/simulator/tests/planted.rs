@@ -116,6 +116,8 @@ forebay_core::catches! {
     Bug::ReleaseAnyLock => by_seed(transactions, 0, "whose sum is not 0"),
     Bug::SkipValidation => by_seed(transactions, 3, "flags that differ"),
     Bug::OpenAfterOneRange => by_seed(restores, 1, "restore"),
+    Bug::CompleteUnstoredBase => by_seed(restores, 0, "the base of group"),
+    Bug::ShortenUnloggedSlices => by_seed(restores, 0, "in table restored-"),
     Bug::RestoreToOwnLatest => by_seed(restores, 1, "all tables gives the balances"),
     Bug::RestoreByRecordTime => by_seed(transactions_and_archive, 1, "gives the balances"),
 }

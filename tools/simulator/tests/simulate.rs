@@ -389,7 +389,9 @@ fn a_call_that_routers_and_the_sdk_retry_is_one_operation() {
 fn a_backup_and_all_tables_are_restored_into_a_cluster_with_faults() {
     let runs = [runs::restores(0), Options { splits: true, ..runs::restores(1) }];
     for options in runs.into_iter().take(or_soak(1, 2)) {
-        assert_eq!(clean(&options).restored_tables, 3, "{options:?}");
+        let stats = clean(&options);
+        assert_eq!(stats.restored_tables, 3, "{options:?}");
+        assert!(stats.unlogged_bases > 0 && stats.restores_of_restored > 10, "{stats:?}");
     }
 }
 

@@ -16,11 +16,13 @@
 //! | `record` | the format of records |
 //! | `state` | the replicated state: cursor, budget, progress of the base |
 //! | `writer` | [`Feed`]: the leader's state machine, which makes the records |
+//! | `unlogged` | [`UnloggedBase`]: a base that goes to the archive without passing through the group's log |
 
 mod record;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unlogged;
 mod writer;
 
 pub use record::{
@@ -28,4 +30,5 @@ pub use record::{
 };
 pub(crate) use record::{push_numbers, take_numbers};
 pub use state::{Base, FeedStatus, RunState, Stop, StopReason};
+pub use unlogged::UnloggedBase;
 pub use writer::{Feed, RecordStamp, TRIM_ROWS_MAX};

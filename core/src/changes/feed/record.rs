@@ -2,7 +2,7 @@
 //!
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
-//! | 0 | 1 | kind | 1 writes, 2 begin, 3 copy, 4 tick, 5 stop; plus 128 if it has [transaction times](Times) |
+//! | 0 | 1 | kind | 1 writes, 2 begin, 3 copy, 4 tick, 5 stop, 6 base stored (since cluster version 18); plus 128 if it has [transaction times](Times) |
 //! | 1 | 8 | position | from 1, without gaps in a group |
 //! | 9 | 8 | slot | of its entry in the group's log |
 //! | 17 | 8 | time | microseconds since 1970; rises with every record |
@@ -24,6 +24,7 @@
 //! | 1 | flag | of begin and tick only: 1 if the next field is present |
 //! | 40 | inheritance | of begin: parent group, and its incarnation, position, time and budget |
 //! | 24 | digest | of tick: slot, and the content digest of the items at that slot |
+//! | 8 | base end | of base stored: the position of the [unlogged base](super::UnloggedBase)'s last record |
 //!
 //! Integers are little-endian. A decoder takes only what an encoder writes.
 
@@ -42,6 +43,7 @@ const BEGIN: u8 = 2;
 const COPY: u8 = 3;
 const TICK: u8 = 4;
 const STOP: u8 = 5;
+const BASE_STORED: u8 = 6;
 const TIMED: u8 = 128;
 const RECOVERED: u16 = 1 << 15;
 const TIMES_BYTES: usize = 16;
@@ -107,6 +109,9 @@ pub enum Event {
     Tick(Option<(Slot, Digest)>),
     /// The run ends: later writes have no records.
     Stop,
+    /// The archive has stored the run's [unlogged base](super::UnloggedBase), whose last record is at this position.
+    /// A replay takes the base from there, and ignores the run's own copies.
+    BaseStored(u64),
 }
 
 /// What every record but a client's write carries.
@@ -133,6 +138,7 @@ impl RunUpdate {
             Event::Copy => COPY,
             Event::Tick(_) => TICK,
             Event::Stop => STOP,
+            Event::BaseStored(_) => BASE_STORED,
         }
     }
 
@@ -160,6 +166,7 @@ impl RunUpdate {
                 push_numbers(&[slot.0], to);
                 to.extend_from_slice(&digest.to_bytes());
             }
+            Event::BaseStored(position) => push_numbers(&[position], to),
             Event::Copy | Event::Stop => {}
         }
     }
@@ -185,6 +192,7 @@ impl RunUpdate {
                 Event::Tick(Some((Slot(number(bytes)?), Digest::from_bytes(take(bytes)?))))
             }
             (STOP, _) => Event::Stop,
+            (BASE_STORED, _) => Event::BaseStored(number(bytes)?),
             _ => return None,
         };
         let fits = trimmed_rows <= TRIM_ROWS_MAX && u64::from(trimmed_rows) <= state.trimmed;

@@ -108,6 +108,18 @@ fn a_control_record_of_a_recovered_partition_names_the_recovery() {
 }
 
 #[test]
+fn the_record_that_completes_an_unlogged_base_names_its_last_position() {
+    let mut leader = Leader::default();
+    leader.begin(1);
+    leader
+        .log(|feed| feed.base_stored(KeyRange::ALL, Head { position: 7, ..Head::default() }), &[]);
+    let record = leader.records.pop().unwrap();
+    assert!(record[0] == 6 && record.ends_with(&[0, 0, 7, 0, 0, 0, 0, 0, 0, 0]), "{record:x?}");
+    let control = ArchiveRecord::parse(&record).unwrap().control().unwrap();
+    assert_eq!((control.event, control.state.base), (Event::BaseStored(7), Base::Complete));
+}
+
+#[test]
 fn the_layouts_are_fixed() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let samples = samples();

@@ -218,6 +218,12 @@ impl Feed {
         self.changed(Event::Copy, range, |state| state.base = base)
     }
 
+    /// Completes the base, because the archive has stored an [unlogged one](super::UnloggedBase) that ends at `end`.
+    #[must_use]
+    pub fn base_stored(&self, range: KeyRange, end: Head) -> RunUpdate {
+        self.changed(Event::BaseStored(end.position), range, |state| state.base = Base::Complete)
+    }
+
     /// Marks the time, and perhaps logs a digest.
     #[must_use]
     pub fn tick(&self, range: KeyRange, digest: Option<(Slot, Digest)>) -> RunUpdate {

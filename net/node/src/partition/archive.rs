@@ -4,11 +4,12 @@ use std::ops::Bound;
 
 use forebay_core::changes::Cause;
 use forebay_core::changes::feed::{
-    Base, Event, Feed, Head, RecordStamp, RunUpdate, StopReason, Times,
+    Base, Event, Feed, FeedStatus, Head, RecordStamp, RunUpdate, StopReason, Times, UnloggedBase,
 };
 use forebay_core::changes::rows::Compound;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::entry::Write;
+use forebay_core::message::ErrorCode;
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use forebay_core::time::Nanos;
@@ -148,6 +149,70 @@ impl Partition {
 
     /// Logs the slice of the base that follows the key `after`.
     pub(crate) fn copy_base(&mut self, log: &mut Log<'_>, after: &[u8]) -> Result<Mark, Blocked> {
+        let Slice { mut items, reached } = Slice::read(log, after)?;
+        // **Rule (base copy).** A write in flight precedes this record, and has a newer item than the applied one.
+        items.retain(|(key, _)| {
+            planted::has(Bug::CopyStale) || !log.store.is_in_flight(log.group, key)
+        });
+        let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
+        self.log_run(log, 0, items, |feed, range| feed.copy(range, reached))
+    }
+
+    /// Appends to `to` the record of the unlogged base that follows the record with this hash. 0 begins the base.
+    pub(crate) fn read_unlogged_base(
+        &mut self,
+        log: &mut Log<'_>,
+        run: &FeedStatus,
+        hash: u64,
+        to: &mut Vec<u8>,
+    ) -> Result<(), Blocked> {
+        let range = log.replica().unfenced_range().ok_or_else(Refusal::not_here)?;
+        if hash == 0 {
+            self.unlogged_base = Some(Box::new(UnloggedBase::begin(run, range, to)));
+            return Ok(());
+        }
+        let base = self.unlogged_base.as_mut().ok_or_else(unknown_base)?;
+        let after = base.copied_key(run, hash).ok_or_else(unknown_base)?;
+        let Slice { mut items, reached } = Slice::read(log, &after)?;
+        items.pop_if(|_| planted::has(Bug::ShortenUnloggedSlices));
+        let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
+        base.copy(run, range, (items, reached), to);
+        Ok(())
+    }
+
+    /// Logs that the archive has the unlogged base, whose last record has this hash.
+    pub(crate) fn complete_unlogged_base(
+        &mut self,
+        log: &mut Log<'_>,
+        run: &FeedStatus,
+        hash: u64,
+    ) -> Result<Mark, Blocked> {
+        let end = self.unlogged_base.as_ref().and_then(|base| base.end(run, hash));
+        let end = end.ok_or_else(unknown_base)?;
+        // A replay of any time from this record on must include all of the base's records.
+        let least_micros = end.time_micros + 1;
+        let mark =
+            self.log_run(log, least_micros, [], |feed, range| feed.base_stored(range, end))?;
+        self.unlogged_base = None;
+        Ok(mark)
+    }
+}
+
+fn unknown_base() -> Refusal {
+    Refusal::constant(ErrorCode::ConditionFailed, "this leader has not read that unlogged base")
+}
+
+/// Consecutive applied items, for a base.
+struct Slice {
+    /// Each key with its item.
+    items: Vec<(Vec<u8>, Vec<u8>)>,
+    /// How far the base is with these items.
+    reached: Base,
+}
+
+impl Slice {
+    /// Reads the slice that follows the key `after`.
+    fn read(log: &mut Log<'_>, after: &[u8]) -> Result<Slice, Blocked> {
         let bytes_max = COPY_BYTES_MAX.min(log.store.entry_bytes_max() / 4);
         let (group, from, mut items, mut bytes) =
             (log.group, Bound::Excluded(after), Vec::new(), 0);
@@ -159,15 +224,11 @@ impl Partition {
             items.push((key.to_vec(), item.to_vec()));
             Visit::Continue
         });
-        let base = match (end, items.last()) {
+        let reached = match (end, items.last()) {
             (RangeEnd::Exhausted, _) => Base::Complete,
             (_, Some((last, _))) => Base::Copying(last.clone()),
             (_, None) => return Err(end.into()),
         };
-        // **Rule (base copy).** A write in flight precedes this record, and has a newer item than the applied one.
-        items
-            .retain(|(key, _)| planted::has(Bug::CopyStale) || !log.store.is_in_flight(group, key));
-        let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
-        self.log_run(log, 0, items, |feed, range| feed.copy(range, base))
+        Ok(Slice { items, reached })
     }
 }

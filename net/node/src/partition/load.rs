@@ -38,6 +38,7 @@ impl Partition {
             sweeper: None,
             is_watched: true,
             begun_slot: Slot(0),
+            unlogged_base: None,
             recording_since: log.now,
             floor_micros: seal.map_or(0, |it| it.floor_micros).max(recovered_micros),
             recovered_micros,

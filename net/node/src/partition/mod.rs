@@ -38,6 +38,7 @@ mod tests;
 mod trims;
 mod write;
 
+use forebay_core::changes::feed::UnloggedBase;
 use forebay_core::changes::{ChangeLog, Queue, QueuePhase};
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::time::Nanos;
@@ -65,6 +66,8 @@ pub(crate) struct Partition {
     /// The slot of the entry that started the archiving of the partition, if this leader has proposed that entry since
     /// it was last elected. Otherwise 0.
     begun_slot: Slot,
+    /// The base that the archive's pump reads from this leader without logging it. None if no pump has asked for one.
+    unlogged_base: Option<Box<UnloggedBase>>,
     /// The time at which the leader loaded the partition in this term, or started to archive it. While the partition is
     /// archived, every transaction that commits after this time has an archive record.
     recording_since: Nanos,

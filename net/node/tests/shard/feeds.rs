@@ -189,6 +189,40 @@ fn a_run_gives_the_items_through_power_cuts_and_trimming() {
 }
 
 #[test]
+fn an_unlogged_base_gives_the_items_and_completes_only_after_its_last_slice() {
+    let (mut rig, mut replayed) = (Rig::new(3), Replayed::default());
+    rig.write_randomly(300);
+    rig.command(FeedCommand::Begin { budget_bytes: BUDGET_BYTES });
+    let is_refused = |rig: &mut Rig, command| {
+        let reply = rig.sim.call(rig.client, &rig.request(command));
+        reply.code() == Some(ErrorCode::ConditionFailed)
+    };
+    let mut end = Head::default();
+    loop {
+        let reply = rig.call(rig.request(FeedCommand::ReadBase { hash: end.hash }));
+        let record = Records(&reply.records).next().unwrap().unwrap();
+        replayed
+            .items
+            .extend(record.writes().map(|it| (it.key.to_vec(), it.item.unwrap().to_vec())));
+        let previous = std::mem::replace(&mut end, record.head());
+        if record.control().unwrap().state.base == Base::Complete {
+            assert!(is_refused(&mut rig, FeedCommand::CompleteBase { hash: previous.hash }));
+            break;
+        }
+        assert!(is_refused(&mut rig, FeedCommand::CompleteBase { hash: end.hash }));
+        assert!(is_refused(&mut rig, FeedCommand::ReadBase { hash: end.hash ^ 1 }));
+        rig.write_randomly(20);
+    }
+    let status = rig.command(FeedCommand::CompleteBase { hash: end.hash });
+    assert!(end.position > 3 && status.head.time_micros > end.time_micros);
+    rig.restart(Sim::after_power_cut);
+    assert_eq!(rig.status().state.base, Base::Complete);
+    rig.replay(&mut replayed);
+    assert_eq!(replayed.events, [Event::Begin(None), Event::BaseStored(end.position)]);
+    assert!(replayed.items == rig.items);
+}
+
+#[test]
 fn a_tick_logs_the_digest_of_the_items_alone() {
     let (mut rig, mut replayed) = (Rig::new(1), Replayed::default());
     rig.command(FeedCommand::Begin { budget_bytes: BUDGET_BYTES });

@@ -2,15 +2,20 @@
 //!
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
-//! | 0 | 8 | group | |
+//! | 0 | 8 | group | 2^64 - 2 for an [unlogged base](RunId::unlogged_base), since cluster version 18 |
 //! | 8 | 8 | incarnation | of the run |
 //! | 16 | 4 | n | |
 //! | 20 | n | records | one or more consecutive [`Records`] |
 
 use forebay_core::changes::feed::{ArchiveRecord, Head, Records};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{json, take};
+
+/// The group in the id of every unlogged base, so that no reader takes a base for one of its partition's runs. No real
+/// group has this id, because all partitions have odd ones.
+const UNLOGGED_BASES: u64 = u64::MAX - 1;
 
 /// Identifies a run of a partition's feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -19,6 +24,19 @@ pub struct RunId {
     pub group: u64,
     /// Random; a split's child shares its parent's.
     pub incarnation: u64,
+}
+
+impl RunId {
+    /// The id under which the archive stores this run's [unlogged base](forebay_core::changes::feed::UnloggedBase).
+    #[must_use]
+    pub fn unlogged_base(self) -> RunId {
+        let incarnation = xxh3_64_with_seed(&self.group.to_le_bytes(), self.incarnation);
+        RunId { group: UNLOGGED_BASES, incarnation }
+    }
+
+    pub(crate) fn is_unlogged_base(self) -> bool {
+        self.group == UNLOGGED_BASES
+    }
 }
 
 /// A place in a run: just after a record.

@@ -5,7 +5,8 @@
 //!
 //! A segment may appear long after segments with later names, for example if its pump was paused. The index therefore
 //! lists from the time up to which all keys are covered: a segment that adds anything has a later record than that,
-//! and so a later name. Runs that a recovery has [superseded](crate::index::histories) cover nothing.
+//! and so a later name. Runs that a recovery has [superseded](crate::index::histories) cover nothing. Nor does a run
+//! that may still get an unlogged base, because the run's own records can overtake that base's segments.
 
 pub(crate) mod histories;
 mod recoveries;
@@ -269,7 +270,7 @@ impl Index {
         let exclusions = Exclusions::new(self, None);
         let slices = Slices::new(&self.runs, exclusions.ranges());
         let mut by_slice = vec![(0, false); slices.count()];
-        for run in &self.runs {
+        for run in self.runs.iter().filter(|run| !run.may_await_unlogged_base()) {
             for coverage in &run.coverage {
                 for at in slices.of(&coverage.range) {
                     let exclusion = exclusions.of(run.id, slices.first(at));

@@ -40,7 +40,7 @@ pub(crate) struct Lineage {
     pub(crate) range: KeyRange,
     /// Otherwise it starts with the base of its first run.
     pub(crate) starts_at_snapshot: bool,
-    /// Ancestors first.
+    /// Ancestors first. An unlogged base precedes its run.
     pub(crate) runs: Vec<RunId>,
     /// About how many of their records it needs.
     pub(crate) records: u64,

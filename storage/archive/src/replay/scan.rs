@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::changes::feed::ArchiveRecord;
+use forebay_core::changes::feed::{ArchiveRecord, Event};
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
@@ -193,6 +193,9 @@ impl Scan {
         }
         let (mut trace, mut end) = (Trace::default(), first);
         for record in section.records().skip_while(|it| it.position() <= first.position) {
+            if self.overlooks_unlogged_base(run, record) {
+                self.seen.conflict.get_or_insert((run, end, name));
+            }
             if self.take_record(record, &mut trace, &mut end) {
                 self.take_writes(run, record, sorter, &mut base)?;
             }
@@ -204,6 +207,14 @@ impl Scan {
         self.seen.traces.entry(number).or_default().add(trace);
         self.seen.visits.push((number, first.position, end.position, end.hash, name));
         Ok(base)
+    }
+
+    /// Whether the record shows that the run's base is unlogged, while the recipe expects the base in the run itself.
+    /// That happens if release 0.5.0 has rewritten the index, because it drops the fields that it does not know.
+    fn overlooks_unlogged_base(&self, run: RunId, record: ArchiveRecord<'_>) -> bool {
+        let mut lineages = self.recipe.lineages.iter();
+        record.control().is_some_and(|it| matches!(it.event, Event::BaseStored(_)))
+            && lineages.any(|it| !it.starts_at_snapshot && it.runs.first() == Some(&run))
     }
 
     /// Takes the record after `end`. Returns whether its writes belong to the recipe's time.

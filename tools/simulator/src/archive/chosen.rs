@@ -73,6 +73,11 @@ impl Chosen {
         Ok(())
     }
 
+    /// Whether a split has created the group.
+    pub(super) fn is_child(&self, id: GroupId) -> bool {
+        self.groups.get(&id).is_some_and(|group| group.origin.is_some())
+    }
+
     /// A write whose record is after the first time, and that takes effect by the second.
     pub(super) fn write_between(
         &self,

@@ -13,6 +13,7 @@ mod chosen;
 pub(super) mod clocks;
 pub(super) mod forks;
 mod idle;
+mod restored;
 pub(super) mod restores;
 mod store;
 
@@ -26,8 +27,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, Batch, ClusterId, Definition, Limits, LocalBoxFuture, MemoryObjects, Replay, TableKey,
-    Timeline,
+    Archive, Batch, ClusterId, Definition, Limits, LocalBoxFuture, MemoryObjects, Mismatch, Replay,
+    TableKey, Timeline,
 };
 use forebay_core::changes::feed::{Event, Records};
 use forebay_core::ids::{GroupId, ShardId};
@@ -47,7 +48,7 @@ use forebay_storage::sim_disk::SimRandom;
 
 use super::process::{Host, Process, Refusal, START_MICROS, unix_micros};
 use super::world::World;
-use super::{FailureKind, Options, between, mixed, transactions};
+use super::{FailureKind, Options, Stats, between, mixed, transactions};
 pub(super) use chosen::Chosen;
 use chosen::Contents;
 use restores::Restoring;
@@ -79,6 +80,8 @@ struct Shared {
     has_second_table: bool,
     /// The only table whose segments the store accepts.
     favoured_table: Option<u64>,
+    /// The restored tables, whose segments the store often rejects.
+    restored_tables: Vec<u64>,
     is_store_down: bool,
     has_faults: bool,
     /// The pumps' reads and commands since the last check.
@@ -114,8 +117,9 @@ impl Transport for Host<Shared> {
         request: Request<'a>,
     ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
         Box::pin(async move {
-            // Only the workload's own tables are archived.
+            // Only the workload's own tables and the restored ones are archived.
             if let Request::Settings(name) = request
+                && !name.starts_with(restores::PREFIX)
                 && !(name == transactions::SECOND_TABLE && self.shared.borrow().has_second_table)
             {
                 let tables = &self.shared.borrow().tables;
@@ -292,16 +296,14 @@ impl Archiving {
     }
 
     /// Restores the table to random times, among them the edges of its windows and the commit times of transactions.
-    /// Returns how many were restorable.
+    /// The table began with the `founded` groups. Returns how many times were restorable.
     fn check_restores(
         &mut self,
         (archive, timeline): (&Archive, &Timeline),
-        table: &TableDescription,
+        (founded, has_transactions): (&BTreeSet<GroupId>, bool),
         count: usize,
         now: u64,
     ) -> Result<u64, String> {
-        let founded: BTreeSet<_> =
-            table.partitions.iter().map(|partition| partition.group).collect();
         let mut edges: Vec<u64> =
             timeline.windows().iter().flat_map(|it| [it.from_micros, it.until_micros]).collect();
         let commits = self.chosen.commit_times();
@@ -323,7 +325,7 @@ impl Archiving {
                 Err(_) if !is_offered => continue,
                 Err(error) => return Err(format!("{at} fails: {error}")),
             };
-            if self.has_transactions {
+            if has_transactions {
                 let batches =
                     finish(batches(&replay)).map_err(|error| format!("{at} fails: {error}"))?;
                 transactions::check_restored(batches.iter().flat_map(Batch::iter))
@@ -332,7 +334,7 @@ impl Archiving {
             let totals = replay.totals();
             let (found, expected) = (
                 Contents { items: totals.items, digest: totals.digest },
-                self.chosen.contents_at(&founded, time_micros),
+                self.chosen.contents_at(founded, time_micros),
             );
             if found != expected {
                 return Err(format!("{at} gives {found:?}, and the chosen history {expected:?}"));
@@ -343,7 +345,7 @@ impl Archiving {
     }
 
     /// Checks the bases that pumps have read, and that no full disk keeps a cursor from moving (**Rule (trim space)**).
-    fn check_exchanges(&self) -> Result<(), String> {
+    fn check_exchanges(&self, stats: &mut Stats) -> Result<(), String> {
         for exchange in std::mem::take(&mut self.shared.borrow_mut().exchanges) {
             match exchange {
                 (FeedRequest::Read { group, .. }, Ok(reply)) => Records(&reply.records)
@@ -354,6 +356,11 @@ impl Archiving {
                     FeedRequest::Command { group, command: FeedCommand::Advance { .. }, .. },
                     Err((Some(ErrorCode::DiskFull), _)),
                 ) => return Err(format!("a full disk keeps group {group} from trimming its feed")),
+                (FeedRequest::Command { command, .. }, Ok(_)) => match command {
+                    FeedCommand::ReadBase { hash: 0 } => stats.unlogged_bases_begun += 1,
+                    FeedCommand::CompleteBase { .. } => stats.unlogged_bases += 1,
+                    _ => {}
+                },
                 _ => {}
             }
         }
@@ -397,6 +404,9 @@ impl World {
             favoured_table: self.work.table.as_ref().map(|it| it.id.0).filter(|_| {
                 archiving.restoring.as_ref().is_some_and(|it| it.borrow().delays_other_tables())
             }),
+            restored_tables: (archiving.restoring.iter())
+                .flat_map(|it| Vec::from_iter(it.borrow().restored.tables.keys().copied()))
+                .collect(),
             is_store_down: has_faults && archiving.outages.iter().any(|it| it.contains(&self.now)),
             has_faults,
         };
@@ -426,7 +436,7 @@ impl World {
         }
         let is_ending = self.now > self.options.nanos + QUIET_NANOS;
         if self.now.is_multiple_of(if is_ending { SECOND } else { CHECK_NANOS })
-            && let Err(message) = self.check_archive()
+            && let Err(message) = self.check_archive().and_then(|()| self.check_restored_archives())
         {
             self.fail(FailureKind::Archive, message);
         }
@@ -454,8 +464,10 @@ impl World {
             archiving.is_finished = self.now > self.options.nanos + QUIET_NANOS;
             return Ok(());
         }
-        archiving.check_exchanges()?;
+        archiving.check_exchanges(&mut self.stats)?;
         let count = if archiving.is_finished { RESTORES.1 } else { RESTORES.0 };
+        let founded = table.partitions.iter().map(|partition| partition.group).collect();
+        let table = (&founded, archiving.has_transactions);
         self.stats.restores +=
             archiving.check_restores((&archive, &timeline), table, count, self.now)?;
         archiving.check_window(&timeline, self.now)?;
@@ -467,10 +479,14 @@ impl World {
             self.stats.references_compared += verified.compared_partitions;
             (mismatches, problems) = (verified.mismatches, verified.problems);
         }
-        match (mismatches.first(), problems.first()) {
-            (Some(mismatch), _) => Err(format!("the reference replica differs: {mismatch}")),
-            (_, Some(problem)) => Err(format!("verification reports: {problem}")),
-            (None, None) => Ok(()),
-        }
+        check_findings(&mismatches, &problems)
+    }
+}
+
+fn check_findings(mismatches: &[Mismatch], problems: &[String]) -> Result<(), String> {
+    match (mismatches.first(), problems.first()) {
+        (Some(mismatch), _) => Err(format!("the reference replica differs: {mismatch}")),
+        (_, Some(problem)) => Err(format!("verification reports: {problem}")),
+        (None, None) => Ok(()),
     }
 }

@@ -30,6 +30,7 @@ use forebay_services::{Reply, Transport};
 use forebay_storage::store::Store;
 
 use super::chosen::Contents;
+use super::restored::RestoredTables;
 use super::{CLUSTER, SECOND, Shared};
 use crate::client::TABLE;
 use crate::process::Host;
@@ -38,17 +39,19 @@ use crate::{Options, items, mixed, transactions};
 
 /// Of the names of all restored tables.
 pub(crate) const PREFIX: &str = "restored-";
-const FROM_BACKUP: &str = "restored-backup";
-const PAUSE: Duration = Duration::from_millis(500);
+pub(super) const FROM_BACKUP: &str = "restored-backup";
+pub(super) const PAUSE: Duration = Duration::from_millis(500);
 const BACKUP_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Items by encoded key.
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Goal {
+pub(super) enum Goal {
     Backup,
     AllTables,
+    /// The table that was restored from the backup is [restored again](super::restored).
+    Again,
 }
 
 /// What a client has read.
@@ -64,18 +67,19 @@ struct Restored {
 #[derive(Debug, Default)]
 pub(crate) struct Restoring {
     /// The world's time at its last look.
-    now: u64,
+    pub(super) now: u64,
     starts_at: u64,
     has_transactions: bool,
     /// The backup's id, and a time before its request.
-    backup: Option<(String, u64)>,
+    pub(super) backup: Option<(String, u64)>,
     /// The unfinished goals, with their last errors.
-    open: BTreeMap<Goal, String>,
+    pub(super) open: BTreeMap<Goal, String>,
     unchecked: Vec<Restored>,
     /// An error that no retry can cure.
     corruption: Option<String>,
     /// Whether each group belongs to a restored table.
     groups: BTreeMap<GroupId, bool>,
+    pub(super) restored: RestoredTables,
 }
 
 impl Restoring {
@@ -83,7 +87,9 @@ impl Restoring {
         Restoring {
             starts_at: options.nanos / 3 + mixed(options.seed, 750) % (options.nanos / 3),
             has_transactions: options.transactions,
-            open: [Goal::Backup, Goal::AllTables].map(|goal| (goal, String::new())).into(),
+            open: [Goal::Backup, Goal::AllTables, Goal::Again]
+                .map(|goal| (goal, String::new()))
+                .into(),
             ..Restoring::default()
         }
     }
@@ -95,7 +101,10 @@ impl Restoring {
 
     pub(super) fn what_is_left(&self) -> Option<String> {
         let is_done = self.open.is_empty() && self.unchecked.is_empty();
-        (!is_done).then(|| format!("restores are unfinished: {:?}", self.open))
+        (!is_done).then(|| format!("restores are unfinished: {:?}", self.open)).or_else(|| {
+            let words = "the archive does not reach a restored table's last write";
+            (!self.restored.are_verified).then(|| words.to_owned())
+        })
     }
 
     /// Whether the group belongs to a restored table, whose entries repeat the clients' writes.
@@ -103,17 +112,20 @@ impl Restoring {
         *self.groups.entry(group).or_insert_with(|| {
             let descriptor = store.groups.list().find(|(_, it)| it.id == group);
             let item = descriptor.and_then(|(_, it)| ItemRef::validate(it.payload).ok());
-            item.and_then(|it| TableDescription::from_item(it).ok())
-                .is_some_and(|it| it.name.starts_with(PREFIX))
+            let table = item.and_then(|it| TableDescription::from_item(it).ok());
+            let Some(table) = table.filter(|it| it.name.starts_with(PREFIX)) else { return false };
+            let known = self.restored.tables.entry(table.id.0);
+            known.or_insert((table.name, BTreeSet::new())).1.insert(group);
+            true
         })
     }
 }
 
-struct Operator {
-    host: Rc<Host<Shared>>,
+pub(super) struct Operator {
+    pub(super) host: Rc<Host<Shared>>,
     archive: Archive,
-    cluster: SystemClient,
-    state: Rc<RefCell<Restoring>>,
+    pub(super) cluster: SystemClient,
+    pub(super) state: Rc<RefCell<Restoring>>,
 }
 
 /// What a pump's process does besides pumping.
@@ -132,8 +144,24 @@ pub(super) fn tasks(
     if host.node == 0 {
         tasks.push(Box::pin(operator().repeat(Goal::Backup, Operator::back_up)));
         tasks.push(Box::pin(operator().repeat(Goal::AllTables, Operator::restore_all)));
+        tasks.push(Box::pin(operator().repeat(Goal::Again, Operator::restore_again)));
     }
     tasks
+}
+
+/// The call that restores a table to `target`, without indexes.
+pub(super) fn restore_action(point: RestorePoint, target: &str) -> BackupAction {
+    BackupAction::Restore {
+        on_demand_max: [None; 2],
+        kms_key: None,
+        point,
+        target: target.to_owned(),
+        capacity: None,
+        enforce_capacity: false,
+        global_indexes: IndexChoice::Without(true),
+        local_indexes: IndexChoice::Without(true),
+        vector_indexes: IndexChoice::Without(true),
+    }
 }
 
 impl Operator {
@@ -155,10 +183,14 @@ impl Operator {
         Reader::prepare(|feeder| feeder.run(self.archive.clone(), source.clone(), |_| {})).await
     }
 
+    pub(super) fn catalog(&self) -> Catalog {
+        let own = Some((self.cluster.clone(), CLUSTER));
+        Catalog { archive: self.archive.clone(), own, only: None }
+    }
+
     /// Takes the next step towards a restored backup, with the DynamoDB API's calls.
     async fn back_up(&self) -> Result<()> {
-        let own = Some((self.cluster.clone(), CLUSTER));
-        let catalog = Catalog { archive: self.archive.clone(), own, only: None };
+        let catalog = self.catalog();
         let call = |action| catalog.serve(BackupCall::new(TABLE, action));
         let Some((id, _)) = self.state.borrow().backup.clone() else {
             let requested_at = self.state.borrow().now;
@@ -184,17 +216,7 @@ impl Operator {
                 .map(drop)
                 .map_err(of_archive);
         };
-        let restore = BackupAction::Restore {
-            on_demand_max: [None; 2],
-            kms_key: None,
-            point: RestorePoint::Backup(id),
-            target: FROM_BACKUP.to_owned(),
-            capacity: None,
-            enforce_capacity: false,
-            global_indexes: IndexChoice::Without(true),
-            local_indexes: IndexChoice::Without(true),
-            vector_indexes: IndexChoice::Without(true),
-        };
+        let restore = restore_action(RestorePoint::Backup(id), FROM_BACKUP);
         match self.cluster.occupant(FROM_BACKUP).await? {
             Occupant::None => _ = call(restore).await?,
             Occupant::Restored(_) => {
@@ -224,15 +246,22 @@ impl Operator {
     }
 
     async fn restore_all(&self) -> Result<()> {
-        // Unlike a lost cluster, this one goes on creating and deleting that table.
+        // Unlike a lost cluster, this one goes on creating and deleting that table, and it archives the restored ones.
         let known = self.archive.tables(Some(CLUSTER)).await.map_err(of_archive)?;
+        let names = BTreeSet::from_iter(known.iter().map(|it| it.name().to_owned()));
         let skipped =
-            Vec::from_iter(known.iter().map(|it| it.name().to_owned()).find(|it| it == "passing"));
+            names.into_iter().filter(|it| it == "passing" || it.starts_with(PREFIX)).collect();
         let selection =
             Selection { cluster: CLUSTER, when: When::Latest, skipped, prefix: PREFIX.to_owned() };
         let plan = selection.plan(&self.archive, &self.cluster, |_, _| {}).await?;
         if plan.tables.len() < 1 + usize::from(self.state.borrow().has_transactions) {
             return Err(BackupError::new(BackupFault::NotArchived, "a table has no base yet"));
+        }
+        if plan.tables.iter().any(|it| it.found.source.name.starts_with(PREFIX)) {
+            return Err(BackupError::new(
+                BackupFault::Unavailable,
+                "a restored table has appeared",
+            ));
         }
         let mut tables = BTreeMap::new();
         for table in &plan.tables {

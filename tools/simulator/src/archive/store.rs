@@ -12,6 +12,8 @@ use super::Shared;
 const DELAY_MILLIS_MAX: u64 = 60;
 /// One request in so many fails without effect, and as many lose their reply.
 const FAILS_ONE_IN: u64 = 60;
+/// One segment of a restored table in so many is rejected, so that uploads of unlogged bases fail in most runs.
+const REJECTS_RESTORED_ONE_IN: u64 = 8;
 
 /// One process's client of the store.
 pub(super) struct FaultyObjects {
@@ -51,7 +53,12 @@ impl Objects for FaultyObjects {
         bytes: Vec<u8>,
     ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
         let is_others = |id: u64| path.contains("/log/") && !path.contains(&format!("/{id:016x}/"));
-        if self.shared.borrow().favoured_table.is_some_and(is_others) {
+        let is_own = |id: &u64| path.contains(&format!("/{id:016x}/log/"));
+        let Shared { favoured_table, restored_tables, .. } = &*self.shared.borrow();
+        if favoured_table.is_some_and(is_others)
+            || restored_tables.iter().any(is_own)
+                && self.host.random().is_multiple_of(REJECTS_RESTORED_ONE_IN)
+        {
             return Box::pin(async { Err(ObjectError::Unavailable("a simulated lag".to_owned())) });
         }
         self.request(self.objects.put(path, bytes))

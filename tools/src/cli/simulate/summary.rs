@@ -42,6 +42,9 @@ impl Totals {
         sum.idle_periods += stats.idle_periods;
         sum.pinned_restores += stats.pinned_restores;
         sum.restored_tables += stats.restored_tables;
+        sum.restores_of_restored += stats.restores_of_restored;
+        sum.unlogged_bases_begun += stats.unlogged_bases_begun;
+        sum.unlogged_bases += stats.unlogged_bases;
         sum.archive_gaps += stats.archive_gaps;
         sum.references_compared += stats.references_compared;
         sum.backups += stats.backups;
@@ -228,8 +231,12 @@ pub(super) fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
     }
     if stats.restored_tables > 0 {
         console::print(&format!(
-            "restores  {} tables restored and read back\n",
-            stats.restored_tables
+            "restores  {} tables restored and read back, {} restores of restored tables, {} of {} unlogged \
+             bases completed\n",
+            stats.restored_tables,
+            stats.restores_of_restored,
+            stats.unlogged_bases,
+            stats.unlogged_bases_begun
         ));
     }
     if stats.idle_periods > 0 {

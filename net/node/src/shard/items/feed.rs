@@ -8,6 +8,7 @@ use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, Part
 use forebay_core::paxos::MemberRole;
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
 
 use super::lists;
@@ -83,7 +84,8 @@ pub(in crate::shard) fn handle(
         }
         FeedRequest::Command { group, incarnation, command } => {
             let group = partition(groups, group)?;
-            let mark = match run_command(groups, caller, group, incarnation, command) {
+            let records = &mut reply.records;
+            let mark = match run_command(groups, caller, group, incarnation, command, records) {
                 Ok(mark) => mark,
                 Err(NotLogged::Later(outcome)) => return Ok(outcome),
                 Err(NotLogged::Refused(refusal)) => return Err(refusal),
@@ -168,16 +170,22 @@ pub(super) fn unfit(words: &'static str) -> NotLogged {
     Refusal::constant(ErrorCode::ConditionFailed, words).into()
 }
 
-/// Proposes the command's record.
+/// Proposes the command's record. `records` gets those of an unlogged base.
 fn run_command(
     groups: &mut Groups,
     caller: Caller,
     group: GroupOrdinal,
     incarnation: u64,
     command: FeedCommand,
+    records: &mut Vec<u8>,
 ) -> Result<Mark, NotLogged> {
     if !groups.leads(group) {
         return Err(groups.not_leader(group).into());
+    }
+    if matches!(command, FeedCommand::ReadBase { .. })
+        && groups.cluster().is_some_and(|it| it.version() < ClusterVersion::V18)
+    {
+        return Err(unfit("an unlogged base requires cluster version 18"));
     }
     let may_wait = groups.now.since(caller.arrived_at) < COPY_WAIT_NANOS && !groups.stopping;
     let (partition, log) = &mut groups.load(group)?;
@@ -213,7 +221,10 @@ fn run_command(
             }
             partition.log_run(log, time_micros, [], |feed, range| feed.tick(range, None))?
         }
-        (FeedCommand::Copy, Some(own)) => match &own.state.base {
+        (
+            FeedCommand::Copy | FeedCommand::ReadBase { .. } | FeedCommand::CompleteBase { .. },
+            Some(own),
+        ) => match &own.state.base {
             Base::Copying(_) if !partition.may_copy_base(log.now) => {
                 // The wait paces the pump, which asks again after a reply without progress.
                 if may_wait {
@@ -228,7 +239,16 @@ fn run_command(
                 if let Some(begin) = partition.unapplied_begin(log) {
                     return Err(NotLogged::Later(Outcome::Wait(Wait::Chosen(begin), None)));
                 }
-                partition.copy_base(log, after)?
+                match command {
+                    FeedCommand::ReadBase { hash } => {
+                        partition.read_unlogged_base(log, own, hash, records)?;
+                        log.last_mark()
+                    }
+                    FeedCommand::CompleteBase { hash } => {
+                        partition.complete_unlogged_base(log, own, hash)?
+                    }
+                    _ => partition.copy_base(log, after)?,
+                }
             }
             Base::Complete => log.last_mark(),
         },

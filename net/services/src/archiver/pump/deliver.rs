@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use forebay_archive::format::{Mark, RunId, Section};
+use forebay_archive::layout::Name;
 use forebay_archive::{ArchivedTable, TableKey};
 use forebay_core::changes::feed::{ArchiveRecord, Event, Records, push_record};
 use forebay_core::key::KeyRef;
@@ -23,7 +24,7 @@ const READ_BYTES_MAX: usize = 512 << 10;
 const DEFINITION_INTERVALS: u32 = 360;
 
 /// Reads one run's records for a segment.
-struct Reading {
+pub(super) struct Reading {
     shard: SocketAddr,
     run: RunId,
     hash_seed: [u8; 16],
@@ -31,9 +32,9 @@ struct Reading {
     /// The last position that the leader has reported.
     end_position: u64,
     /// None until the first record, if another pump delivered the one before.
-    checked: Option<Checked>,
-    records: Vec<u8>,
-    count: u64,
+    pub(super) checked: Option<Checked>,
+    pub(super) records: Vec<u8>,
+    pub(super) count: u64,
     /// When the earliest record that is no tick takes effect.
     changed_micros: Option<u64>,
     failure: Option<Failure>,
@@ -47,19 +48,34 @@ impl Reading {
         let (feed, delivered) = (partition.feed.as_ref()?, partition.delivered_position());
         let checked =
             partition.delivery.uploaded.clone().filter(|it| it.mark.position == delivered);
+        let run = RunId { group, incarnation: feed.state.incarnation };
         (delivered < feed.end()).then(|| Reading {
-            shard: partition.shard,
-            run: RunId { group, incarnation: feed.state.incarnation },
-            hash_seed,
             next_position: delivered + 1,
             end_position: feed.end(),
+            ..Reading::after(checked, partition.shard, run, hash_seed)
+        })
+    }
+
+    /// Takes the records that follow `checked`, or else those from the first position on.
+    pub(super) fn after(
+        checked: Option<Checked>,
+        shard: SocketAddr,
+        run: RunId,
+        hash_seed: [u8; 16],
+    ) -> Reading {
+        Reading {
+            shard,
+            run,
+            hash_seed,
+            next_position: checked.as_ref().map_or(0, |it| it.mark.position) + 1,
+            end_position: u64::MAX,
             checked,
             records: Vec::new(),
             count: 0,
             changed_micros: None,
             failure: None,
             is_poisoned: false,
-        })
+        }
     }
 
     fn has_ended(&self) -> bool {
@@ -67,7 +83,7 @@ impl Reading {
     }
 
     /// Adds the record if it is the run's next, and its keys are the table's and the partition's.
-    fn take(&mut self, record: Option<ArchiveRecord<'_>>) -> Result<(), Failure> {
+    pub(super) fn take(&mut self, record: Option<ArchiveRecord<'_>>) -> Result<(), Failure> {
         let (group, position) = (self.run.group, self.next_position);
         let invalid =
             |problem| Failure::Error(format!("record {position} of group {group} {problem}"));
@@ -257,21 +273,14 @@ impl Pump {
                 partition.archived_micros = partition.archived_micros.min(first);
             });
         }
-        let micros = self.with_table(id, |table| {
-            table.segment_micros = micros.max(table.segment_micros + 1);
-            table.segment_micros
-        })?;
-        let (key, name) =
-            (TableKey { cluster: self.cluster.id(), id }, self.archive.store.name_at(micros));
-        // Without it, the index reads the segment.
-        let outline = self.archive.put_outline(key, name, &body);
+        let name = self.name_segment(id, micros)?;
         let stored = async {
-            self.store_definition(id, self.options.interval * DEFINITION_INTERVALS).await?;
+            self.refresh_definition(id).await?;
             if let Some(changed_micros) = readings.iter().filter_map(|it| it.changed_micros).min() {
                 let runs = Vec::from_iter(readings.iter().filter_map(|it| it.checked.as_ref()));
                 self.note_fallen_clock(id, changed_micros, &body, &runs).await?;
             }
-            Ok(join(self.archive.store.put_verified(&key.segment(name), &body), outline).await.0?)
+            self.put_segment(id, name, &body).await
         };
         let stored: Result<u64, Failure> = stored.await;
         self.with_table(id, |table| {
@@ -301,6 +310,32 @@ impl Pump {
             }
         })?;
         stored.map(drop)
+    }
+
+    /// A name for the table's next segment, with a time of at least `micros`.
+    pub(super) fn name_segment(&self, id: u64, micros: u64) -> Result<Name, Failure> {
+        self.with_table(id, |table| {
+            table.segment_micros = micros.max(table.segment_micros + 1);
+            self.archive.store.name_at(table.segment_micros)
+        })
+    }
+
+    /// Uploads a segment and verifies it. Returns its stored size.
+    pub(super) async fn put_segment(
+        &self,
+        id: u64,
+        name: Name,
+        body: &[u8],
+    ) -> Result<u64, Failure> {
+        let key = TableKey { cluster: self.cluster.id(), id };
+        // Without it, the index reads the segment.
+        let outline = self.archive.put_outline(key, name, body);
+        Ok(join(self.archive.store.put_verified(&key.segment(name), body), outline).await.0?)
+    }
+
+    /// Precedes every segment, because readers find a table by its definition.
+    pub(super) async fn refresh_definition(&self, id: u64) -> Result<(), Failure> {
+        self.store_definition(id, self.options.interval * DEFINITION_INTERVALS).await
     }
 
     /// Stores the table's definition, unless this pump has stored the same one within `age_max`.

@@ -149,6 +149,7 @@ impl Pump {
             self.store_definition(id.0, self.options.interval).await?;
         }
         let incarnation = self.incarnation(self.archive.runtime().random()).max(1);
+        self.plan_unlogged_base(id, incarnation)?;
         let budget_bytes = self.options.budget_bytes;
         self.command(id, Some(incarnation), FeedCommand::Begin { budget_bytes }).await.map(drop)
     }
@@ -161,6 +162,9 @@ impl Pump {
             |it: &mut Partition| Some(it.delivery.uploaded.as_ref()?.control.as_ref()?.0.hashes());
         let hashes = self.with_partition(id, range)?.unwrap_or(spec.hashes);
         let job = self.cluster.job(JobSpec { target: "archive".into(), hashes, ..spec });
+        if let Some(attempt) = self.with_partition(id, |it| it.unlogged_base.take())? {
+            return self.upload_unlogged_base(id, attempt, &job).await;
+        }
         for _ in 0..COPY_SLICES_MAX {
             let before = self.with_partition(id, |it| it.feed.clone().filter(|_| it.may_copy()))?;
             let Some(before) = before else { break };

@@ -7,13 +7,14 @@
 //!
 //! The pump keeps nothing durable, and delivers at least once: it may die at any step, and two pumps may serve one
 //! partition. `state` decides which jobs are due, and `jobs` and `deliver` do them. `idle` replaces the ticks and
-//! segments of all unchanged tables with one heartbeat.
+//! segments of all unchanged tables with one heartbeat. `unlogged` replaces the copy sweep of a restored table.
 
 mod deliver;
 mod fork;
 mod idle;
 mod jobs;
 mod state;
+mod unlogged;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,6 +12,7 @@ use forebay_core::message::PartitionFeed;
 use forebay_core::routing::KeyRange;
 
 use super::idle::Pulse;
+use super::unlogged::Attempt;
 use super::{PumpOptions, TableStats};
 
 /// The copy sweep pauses at this backlog, or at a quarter of the budget if that is less.
@@ -99,6 +100,8 @@ pub(super) struct Partition {
     pub(super) replicas: Vec<SocketAddr>,
     pub(super) feed: Option<FeedStatus>,
     pub(super) delivery: Delivery,
+    /// This pump's attempt at an unlogged base, unless a job is working on it.
+    pub(super) unlogged_base: Option<Attempt>,
     /// The archive has all writes until this time, as far as this pump knows.
     pub(super) archived_micros: u64,
     /// The [`State::round`] of the last command's reply, which a listing requested earlier must not undo.
@@ -309,6 +312,7 @@ impl State {
                 replicas: Vec::new(),
                 feed: None,
                 delivery: Delivery::default(),
+                unlogged_base: None,
                 archived_micros: now_micros,
                 replied_round: 0,
             });

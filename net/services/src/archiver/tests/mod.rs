@@ -16,6 +16,7 @@ mod recoveries;
 mod repairs;
 mod stored;
 mod transactions;
+mod unlogged;
 pub(crate) mod world;
 
 use std::pin::pin;

@@ -8,7 +8,8 @@ use std::rc::Rc;
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
 use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, Board};
 use forebay_core::changes::feed::{
-    ArchiveRecord, Base, Feed, Head, RecordStamp, RunUpdate, StopReason, Times, push_record,
+    ArchiveRecord, Base, Feed, Head, RecordStamp, RunUpdate, StopReason, Times, UnloggedBase,
+    push_record,
 };
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
@@ -89,6 +90,10 @@ pub(super) struct Partition {
     slot: u64,
     checkpoint: Option<(Slot, Digest)>,
     recovered_micros: u64,
+    /// A new leader has none.
+    pub(super) unlogged_base: Option<UnloggedBase>,
+    /// The items in the copies that it has logged.
+    pub(super) logged_copies: usize,
 }
 
 impl Partition {
@@ -106,6 +111,8 @@ impl Partition {
             slot: 0,
             checkpoint,
             recovered_micros: 0,
+            unlogged_base: None,
+            logged_copies: 0,
         }
     }
 
@@ -169,7 +176,35 @@ impl Partition {
         self.checkpoint = Some((Slot(self.slot), digest));
     }
 
-    fn command(&mut self, world: &World, incarnation: u64, command: FeedCommand) -> Option<()> {
+    /// The slice of a base that follows the key `after`, and how far the base is with it.
+    fn slice(&self, after: Vec<u8>) -> (Contents, Base) {
+        let rest = self.items.range(after.clone()..).filter(|(key, _)| **key > after);
+        let items = Contents::from_iter(
+            rest.take(COPY_ITEMS).map(|(key, item)| (key.clone(), item.clone())),
+        );
+        let last = items.keys().nth(COPY_ITEMS - 1).cloned();
+        (items, last.map_or(Base::Complete, Base::Copying))
+    }
+
+    fn read_base(&mut self, hash: u64, to: &mut Vec<u8>) -> Option<()> {
+        let (run, range) = (self.feed.status()?, self.range.clone());
+        if hash == 0 {
+            self.unlogged_base = Some(UnloggedBase::begin(&run, range, to));
+            return Some(());
+        }
+        let (items, reached) = self.slice(self.unlogged_base.as_ref()?.copied_key(&run, hash)?);
+        let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
+        self.unlogged_base.as_mut()?.copy(&run, range, (items, reached), to);
+        Some(())
+    }
+
+    fn command(
+        &mut self,
+        world: &World,
+        incarnation: u64,
+        command: FeedCommand,
+        records: &mut Vec<u8>,
+    ) -> Option<()> {
         let (range, mut items) = (self.range.clone(), Contents::new());
         let own = self.feed.status().map(|it| it.state).filter(|it| it.incarnation == incarnation);
         let control = match (command, own) {
@@ -196,10 +231,15 @@ impl Partition {
             }
             (FeedCommand::Copy, Some(state)) => {
                 let Base::Copying(after) = state.base else { return Some(()) };
-                let rest = self.items.range(after.clone()..).filter(|(key, _)| **key > after);
-                items.extend(rest.take(COPY_ITEMS).map(|(key, item)| (key.clone(), item.clone())));
-                let last = items.keys().nth(COPY_ITEMS - 1).cloned();
-                self.feed.copy(range, last.map_or(Base::Complete, Base::Copying))
+                let reached;
+                (items, reached) = self.slice(after);
+                self.logged_copies += items.len();
+                self.feed.copy(range, reached)
+            }
+            (FeedCommand::ReadBase { hash }, _) => return self.read_base(hash, records),
+            (FeedCommand::CompleteBase { hash }, _) => {
+                let end = self.unlogged_base.take()?.end(&self.feed.status()?, hash)?;
+                self.feed.base_stored(range, end)
             }
         };
         self.log(world, &control, &items);
@@ -477,7 +517,7 @@ impl Model {
             FeedRequest::Command { group, incarnation, command } => {
                 let partition =
                     partitions.get_mut(group as usize).filter(|it| it.leader == node)?;
-                partition.command(&self.world, incarnation, command)?;
+                partition.command(&self.world, incarnation, command, &mut reply.records)?;
                 reply.partitions.push(partition.describe());
             }
         }
