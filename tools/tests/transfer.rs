@@ -254,6 +254,31 @@ fn a_workbench_model_gives_a_new_table_its_indexes() {
 }
 
 #[test]
+fn a_large_import_needs_a_temporary_file_and_stores_nothing_without_one() {
+    let Some(place) = Place::new() else { return };
+    let text = |id: usize| id.to_string().repeat(150_000);
+    let rows = String::from_iter((10..70).map(|id| format!("{id},{}\n", text(id))));
+    fs::write(place.dir.path().join("large.csv"), format!("id,text\n{rows}")).unwrap();
+    let (words, temporary) =
+        (["import", "large", "@large.csv", "--key", "id:S"], place.dir.path().join("temporary"));
+    let import = || stderr(&place.command(&words).env("TMPDIR", &temporary).output().unwrap());
+    let refusal = import();
+    assert!(
+        refusal.contains("cannot create a temporary file")
+            && refusal.contains("nothing was stored"),
+        "{refusal}"
+    );
+    assert_eq!(stdout(&place.run(&["tables"])), "");
+    fs::create_dir(&temporary).unwrap();
+    let report = import();
+    assert!(report.contains("60 items stored"), "{report}");
+    assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
+    for id in [10, 69] {
+        assert!(stdout(&place.run(&["get", "large", &id.to_string()])).contains(&text(id)));
+    }
+}
+
+#[test]
 fn a_failure_while_storing_deletes_only_a_table_that_the_import_created() {
     let Some(place) = Place::new() else { return };
     let path = place.dir.path().join("items.csv");

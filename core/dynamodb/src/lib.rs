@@ -54,7 +54,7 @@ pub mod transfer;
 
 pub use call::{Call, Completion, Options, Placement, Step, Task};
 pub use faults::Faults;
+pub use json::{ItemSyntax, JsonObject, JsonText, JsonValue, item_from_json, item_to_json};
 pub use json::{is_plain_value, write_item, write_plain_value, write_value};
-pub use json::{item_from_json, item_to_json, value_from_json};
 pub use native::{NativeReply, NativeRequest};
 pub use operations::table_from_json;

@@ -341,10 +341,12 @@ pub enum BatchWrite {
 }
 
 /// A write, encoded: whether it removes, and the key or item.
-type Write = (bool, Vec<u8>);
+pub(super) type Write = (bool, Vec<u8>);
 
 impl BatchWrite {
-    fn encode(&self) -> Result<Write, ItemError> {
+    /// An element for [`Table::batch_write_encoded`].
+    #[doc(hidden)]
+    pub fn encode(&self) -> Result<Write, ItemError> {
         match self {
             BatchWrite::Put(item) => Ok((false, item.to_bytes()?)),
             BatchWrite::Delete(key) => Ok((true, key.to_bytes()?)),
@@ -356,10 +358,16 @@ pub(super) async fn write(
     table: &Table,
     writes: &[BatchWrite],
 ) -> Result<Vec<BatchResult<()>>, ClientError> {
-    let route = table.route();
     let writes: Vec<Write> = writes.iter().map(BatchWrite::encode).collect::<Result<_, _>>()?;
+    write_encoded(table, Arc::new(writes)).await
+}
+
+pub(super) async fn write_encoded(
+    table: &Table,
+    writes: Arc<Vec<Write>>,
+) -> Result<Vec<BatchResult<()>>, ClientError> {
+    let route = table.route();
     refuse_duplicates(&route, &writes)?;
-    let writes = Arc::new(writes);
     let cut_writes = |route: &Route, pending: &[usize]| {
         let mut key = KeyBuf::new();
         let mut targets = HashMap::with_capacity(pending.len());

@@ -208,6 +208,15 @@ impl Table {
         self.counted_each(Operation::Write, batch::write(self, writes)).await
     }
 
+    /// The same for writes that are already encoded: whether each one deletes, and its valid key or item.
+    #[doc(hidden)]
+    pub async fn batch_write_encoded(
+        &self,
+        writes: Arc<Vec<batch::Write>>,
+    ) -> Result<Vec<BatchResult<()>>, ClientError> {
+        self.counted_each(Operation::Write, batch::write_encoded(self, writes)).await
+    }
+
     pub(super) fn route(&self) -> Route {
         Route { description: self.known.current(), is_newest: false }
     }

@@ -38,6 +38,15 @@ pub(crate) fn decode_operand(raw: Raw<'_>) -> Result<Vec<u8>> {
     decoder.value(raw, OPERAND_NESTING_DEPTH_MAX).map(|()| decoder.out)
 }
 
+/// Appends the encoding of an attribute value in a file.
+pub(super) fn append_value(raw: Raw<'_>, has_pipeline_types: bool, to: &mut Vec<u8>) -> Result<()> {
+    let (out, binary, entries) = (std::mem::take(to), Vec::new(), Vec::new());
+    let mut decoder = Decoder { out, binary, entries, has_pipeline_types };
+    let appended = decoder.value(raw, NESTING_DEPTH_MAX);
+    *to = decoder.out;
+    appended
+}
+
 /// Whether decoding failed for an item's size.
 pub(crate) fn is_too_large(error: &Error) -> bool {
     error.cause == ErrorCause::TooLarge
@@ -49,6 +58,8 @@ struct Decoder<'a> {
     binary: Vec<u8>,
     /// The entries of the open maps, each map's sorted by name.
     entries: Vec<Entry<'a>>,
+    /// Whether types may be written as in AWS Data Pipeline's exports.
+    has_pipeline_types: bool,
 }
 
 struct Entry<'a> {
@@ -62,7 +73,7 @@ struct Entry<'a> {
 impl<'a> Decoder<'a> {
     fn new(raw: Raw<'_>) -> Decoder<'a> {
         let out = Vec::with_capacity(raw.json_bytes_hint().min(ENCODED_ITEM_BYTES_MAX));
-        Decoder { out, binary: Vec::new(), entries: Vec::new() }
+        Decoder { out, binary: Vec::new(), entries: Vec::new(), has_pipeline_types: false }
     }
 
     /// Appends the value of an object such as `{"S": "text"}`.
@@ -110,8 +121,16 @@ impl<'a> Decoder<'a> {
             "SS" => self.set(raw, Container::StringSet),
             "NS" => self.set(raw, Container::NumberSet),
             "BS" => self.set(raw, Container::BinarySet),
+            _ if self.has_pipeline_types => self.pipeline_typed(name, raw, levels),
             _ => Ok(()),
         }
+    }
+
+    /// The same for a name such as `s`, `nS` or `nULLValue`.
+    #[cold]
+    fn pipeline_typed(&mut self, name: &str, raw: Raw<'a>, levels: usize) -> Result<()> {
+        let usual = name.trim_end_matches("Value").to_ascii_uppercase();
+        if usual == name { Ok(()) } else { self.typed(&usual, raw, levels) }
     }
 
     fn map(&mut self, raw: Raw<'a>, levels: usize) -> Result<()> {

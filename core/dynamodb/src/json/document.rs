@@ -49,13 +49,21 @@ impl<'t> Document<'t> {
         }
         let nodes = Vec::with_capacity((16 + text.len() / 6).min(1 << 13));
         let mut scanner = Scanner { text: text.as_bytes(), at: 0, nodes };
-        match scanner.scan() {
+        match scanner.scan().filter(|_| scanner.peek().is_none()) {
             Some(depth) => Ok(Document { text, nodes: scanner.nodes, depth }),
             None => Err(match serde_json::from_str::<IgnoredAny>(text) {
                 Err(error) => Error::serialization(error),
                 Ok(_) => Error::serialization("The body is not JSON"),
             }),
         }
+    }
+
+    /// The first value of a text that may go on, and the offset after it. None if it is invalid or incomplete.
+    pub(super) fn first_of(text: &'t str) -> Option<(Document<'t>, usize)> {
+        let bytes = &text.as_bytes()[..text.len().min(HAS_ESCAPES as usize - 1)];
+        let mut scanner = Scanner { text: bytes, at: 0, nodes: Vec::with_capacity(256) };
+        let depth = scanner.scan()?;
+        Some((Document { text: &text[..scanner.at], nodes: scanner.nodes, depth }, scanner.at))
     }
 
     pub(crate) fn root(&self) -> Raw<'_> {
@@ -75,7 +83,7 @@ struct Scanner<'t> {
 }
 
 impl Scanner<'_> {
-    /// Returns the depth.
+    /// Reads one value, and returns its depth.
     fn scan(&mut self) -> Option<usize> {
         let (mut open, mut depth, mut depth_max) = (NO_PARENT, 0, 0);
         loop {
@@ -97,7 +105,7 @@ impl Scanner<'_> {
             // A value has ended, or a container is empty.
             loop {
                 if open == NO_PARENT {
-                    return self.peek().is_none().then_some(depth_max);
+                    return Some(depth_max);
                 }
                 let (next, count) = (self.peek()?, self.nodes.len() as u32);
                 let node = &mut self.nodes[open as usize];

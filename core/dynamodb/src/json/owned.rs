@@ -1,19 +1,9 @@
 //! DynamoDB JSON for owned values, as the command line reads and prints it.
 
-use forebay_core::item::{ItemRef, Value, ValueRef};
+use forebay_core::item::ItemRef;
 use serde_json::value::RawValue;
 
-use super::{Document, decode_item, decode_value, write_item};
-
-/// Parses one attribute value, such as `{"N":"1"}`.
-///
-/// # Errors
-/// DynamoDB's message for an invalid value.
-pub fn value_from_json(json: &RawValue) -> Result<Value, String> {
-    let encoded = Document::new(json.get()).and_then(|it| decode_value(it.root()));
-    let encoded = encoded.map_err(|error| error.message)?;
-    Ok(ValueRef::trusted(&encoded).to_value())
-}
+use super::{Document, decode_item, write_item};
 
 /// Parses an item into its encoding, which is the same for equal items.
 ///

@@ -61,8 +61,12 @@ fn decimal(number: &Number) -> Decimal {
     Decimal::new(coefficient, (digits.len() - kept.len()) as i64 - fraction.len() as i64)
 }
 
-/// Parses one of [`Records`].
-pub fn item(record: &str) -> Result<Item, String> {
+/// Encodes the item in one of [`Records`].
+pub fn item_bytes(record: &str) -> Result<Vec<u8>, String> {
+    item(record)?.to_bytes().map_err(|why| format!("invalid item: {why}"))
+}
+
+fn item(record: &str) -> Result<Item, String> {
     let wrong = || NOT_AN_ITEM.to_owned();
     let record = record.trim_start().trim_start_matches(MARKER).trim_start();
     if !record.starts_with('{') {

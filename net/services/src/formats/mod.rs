@@ -8,7 +8,9 @@
 //! | `zstd` | reads all frames of a zstd file |
 //! | `ion` | items in Amazon Ion's text form |
 //! | `rows` | splits CSV into rows and cells |
+//! | `cells` | encodes a row's cells as an item |
 
+pub mod cells;
 pub mod definition;
 pub mod export;
 pub mod ion;

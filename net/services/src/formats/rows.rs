@@ -3,6 +3,8 @@
 //! The `csv` crate accepts any input: an unclosed quote silently takes the following rows into one cell. This
 //! parser reports it, and counts lines for every kind of line end.
 
+use std::mem::take;
+
 use forebay_dynamodb::backup::BackupError;
 
 use super::RECORD_BYTES_MAX;
@@ -10,6 +12,9 @@ use super::text::{Lines, Text, invalid};
 
 /// The separators that are detected anywhere, in order of preference.
 pub const SEPARATORS: [u8; 4] = *b",;\t|";
+
+/// The memory that a cell keeps for the next row. Long cells in many columns must not add up.
+const KEPT_CELL_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub struct Row {
@@ -74,6 +79,7 @@ pub struct Rows {
     buffer: String,
     consumed: usize,
     lines: Lines,
+    /// An ASCII character.
     pub separator: u8,
     /// Whether spaces after a separator are padding, as in `a, b`.
     pub skips_spaces: bool,
@@ -87,41 +93,62 @@ impl Rows {
 
     /// The next row that is not blank.
     pub fn next_row(&mut self) -> Result<Option<Row>, BackupError> {
-        while self.peek()?.is_some() {
-            let row = self.row()?;
-            if !row.is_blank() {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
+        let mut row = Row::default();
+        Ok(self.read_row(&mut row)?.then_some(row))
     }
 
-    /// Reads up to CR or LF. The LF of a CR LF then is a blank row.
-    fn row(&mut self) -> Result<Row, BackupError> {
-        let mut row = Row { line: self.lines.current, ..Row::default() };
-        let (mut cell, mut state, mut row_bytes) = (Vec::new(), State::CellStart, 0);
-        let (mut previous, mut quote_line) = (0, 0);
-        let text = |cell| String::from_utf8(cell).expect("UTF-8 is split at ASCII characters");
+    /// The same into an earlier row, whose memory is reused. Returns false at the end.
+    pub fn read_row(&mut self, row: &mut Row) -> Result<bool, BackupError> {
         while let Some(byte) = self.peek()? {
-            self.consumed += 1;
-            self.lines.count(byte);
-            row_bytes += 1;
-            if row_bytes > RECORD_BYTES_MAX {
-                let message = "the row does not end: a closing quote or the line ends are missing";
-                return Err(invalid(&self.text.name, row.line, message));
+            // An empty line, or the LF of a CR LF.
+            if matches!(byte, b'\r' | b'\n') {
+                self.consumed += 1;
+                self.lines.count(byte);
+                continue;
             }
+            self.row(row)?;
+            if !row.is_blank() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads up to CR or LF.
+    fn row(&mut self, row: &mut Row) -> Result<(), BackupError> {
+        *row = Row { line: self.lines.current, cells: take(&mut row.cells), ..Row::default() };
+        let (mut column, mut state, mut row_bytes) = (0, State::CellStart, 0);
+        let (mut previous, mut quote_line) = (0, 0);
+        let mut cell = emptied_cell(&mut row.cells, column);
+        while let Some(byte) = self.peek()? {
+            self.lines.count(byte);
+            let (rest, mut bytes) = (&self.buffer[self.consumed..], 1);
+            // Copies this byte and all that follow it in the same state. No line ends among those.
+            let mut copy_until = |end: u8| {
+                let found = memchr::memchr3(end, b'\r', b'\n', &rest.as_bytes()[1..]);
+                bytes = found.map_or(rest.len(), |at| at + 1);
+                cell.push_str(&rest[..bytes]);
+            };
             state = match (state, byte) {
                 (State::Quoted, b'"') => State::Quote,
-                (State::Quoted, _) | (State::Quote, b'"') => {
-                    cell.push(byte);
+                (State::Quoted, b'\r' | b'\n') => {
+                    cell.push(byte.into());
                     State::Quoted
                 }
-                (_, b'\r' | b'\n') => break,
+                (State::Quoted, _) | (State::Quote, b'"') => {
+                    copy_until(b'"');
+                    State::Quoted
+                }
+                (_, b'\r' | b'\n') => {
+                    self.consumed += 1;
+                    break;
+                }
                 _ if byte == self.separator => {
-                    row.cells.push(text(std::mem::take(&mut cell)));
+                    column += 1;
+                    cell = emptied_cell(&mut row.cells, column);
                     State::CellStart
                 }
-                (State::CellStart, b' ') if self.skips_spaces && !row.cells.is_empty() => {
+                (State::CellStart, b' ') if self.skips_spaces && column > 0 => {
                     row.spaced_cells += usize::from(previous == self.separator);
                     State::CellStart
                 }
@@ -137,21 +164,27 @@ impl Rows {
                          on line {}: a quote is missing, or one inside the cell is not doubled",
                         self.lines.current
                     ));
-                    cell.push(byte);
+                    copy_until(self.separator);
                     State::Unquoted
                 }
                 (State::CellStart | State::Unquoted, _) => {
-                    cell.push(byte);
+                    copy_until(self.separator);
                     State::Unquoted
                 }
             };
             previous = byte;
+            self.consumed += bytes;
+            row_bytes += bytes;
+            if row_bytes > RECORD_BYTES_MAX {
+                let message = "the row does not end: a closing quote or the line ends are missing";
+                return Err(invalid(&self.text.name, row.line, message));
+            }
         }
         if state == State::Quoted {
             row.error = Some(format!("the quote that opens on line {quote_line} is never closed"));
         }
-        row.cells.push(text(cell));
-        Ok(row)
+        row.cells.truncate(column + 1);
+        Ok(())
     }
 
     fn peek(&mut self) -> Result<Option<u8>, BackupError> {
@@ -161,5 +194,40 @@ impl Rows {
             self.text.read(&mut self.buffer, |_| self.lines.current)?;
         }
         Ok(self.buffer.as_bytes().get(self.consumed).copied())
+    }
+}
+
+/// The cell of a column, which is at most the first that the row lacks.
+fn emptied_cell(cells: &mut Vec<String>, column: usize) -> &mut String {
+    if column == cells.len() {
+        cells.push(String::new());
+    }
+    let cell = &mut cells[column];
+    cell.clear();
+    cell.shrink_to(KEPT_CELL_BYTES_MAX);
+    cell
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reused_row_has_the_same_cells_and_line_wherever_a_chunk_of_the_text_ends() {
+        let rest = "é,\"a\"\"é\r\nb\" , c\r\n\r\nshort\rx,,é";
+        for shift in 0..=rest.len() {
+            let padding = "p".repeat((1 << 16) - 1 - shift);
+            let file = std::io::Cursor::new(format!("{padding}\n{rest}"));
+            let text = Text::new(String::new(), Box::new(file), None).unwrap();
+            let (mut rows, mut row, mut found) =
+                (Rows::new(text, b','), Row::default(), Vec::new());
+            while rows.read_row(&mut row).unwrap() {
+                assert_eq!(row.error, None);
+                found.push(format!("{}:{}", row.line, row.cells.join("|")));
+            }
+            assert_eq!(found[1..], ["2:é|a\"é\r\nb|c", "5:short", "6:x||é"], "{shift}");
+            let (before, after) = rest.split_at(rest.floor_char_boundary(shift));
+            assert_eq!(Lines::FIRST.after(before).after(after).current, 5);
+        }
     }
 }

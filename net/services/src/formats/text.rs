@@ -134,7 +134,13 @@ impl Lines {
     }
 
     pub fn after(mut self, text: &str) -> Lines {
-        text.bytes().for_each(|byte| self.count(byte));
+        let (bytes, mut counted) = (text.as_bytes(), 0);
+        for at in memchr::memchr2_iter(b'\r', b'\n', bytes) {
+            self.is_after_cr &= at == counted;
+            self.count(bytes[at]);
+            counted = at + 1;
+        }
+        self.is_after_cr &= counted == bytes.len();
         self
     }
 }

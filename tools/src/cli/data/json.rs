@@ -8,152 +8,18 @@
 //! | sets | `["a","b"]` | `{"SS":["a","b"]}`, `{"NS":["1"]}`, `{"BS":["AAE="]}` |
 //!
 //! Plain JSON reads binaries back as text and sets as lists. Numbers never pass through a float, so they keep all
-//! 38 digits.
+//! 38 digits. [`JsonText`](forebay_dynamodb::JsonText) reads both notations.
 
-use std::collections::BTreeMap;
-use std::fmt;
-
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use forebay_core::item::{Item, ItemError, ItemRef, Map, Number, Value, ValueRef};
-use forebay_core::limits::NESTING_DEPTH_MAX;
-use forebay_dynamodb::{value_from_json, write_item, write_plain_value};
-use serde::de::{self, Deserializer as _, MapAccess};
-use serde_json::value::RawValue;
+use forebay_core::item::{Item, ItemRef, Value, ValueRef};
+use forebay_dynamodb::{write_item, write_plain_value};
 
 pub(crate) use forebay_services::formats::without_position;
-
-/// The members of a JSON object, with their values unparsed.
-pub(crate) type Members<'t> = BTreeMap<String, &'t RawValue>;
 
 /// The two JSON notations of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Plain,
     DynamoDb,
-}
-
-impl Form {
-    /// The form of an item, or None if the object lacks the partition key. A key is a scalar, so only DynamoDB JSON
-    /// writes it as an object.
-    pub(crate) fn of(item: &Members<'_>, partition_key: &str) -> Option<Form> {
-        let key = item.get(partition_key)?.get();
-        if !key.starts_with('{') {
-            return Some(Form::Plain);
-        }
-        let typed = members(key).ok()?;
-        let is_typed = typed.len() == 1 && typed.values().all(|it| !it.get().starts_with('{'));
-        is_typed.then_some(Form::DynamoDb)
-    }
-}
-
-/// Splits an object into its members. A repeated name is an error, because one value would be lost.
-pub(crate) fn members(text: &str) -> serde_json::Result<Members<'_>> {
-    struct Visitor;
-
-    impl<'t> de::Visitor<'t> for Visitor {
-        type Value = Members<'t>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object, such as {\"id\":\"a\"}")
-        }
-
-        fn visit_map<A: MapAccess<'t>>(self, mut map: A) -> Result<Members<'t>, A::Error> {
-            let mut members = Members::new();
-            while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
-                if members.contains_key(&name) {
-                    return Err(de::Error::custom(format_args!("the name {name} appears twice")));
-                }
-                members.insert(name, value);
-            }
-            Ok(members)
-        }
-    }
-
-    let mut reader = serde_json::Deserializer::from_str(text);
-    let members = reader.deserialize_map(Visitor)?;
-    reader.end().map(|()| members)
-}
-
-/// Parses an item.
-pub(crate) fn read(form: Form, item: Members<'_>) -> Result<Item, String> {
-    match form {
-        Form::Plain => read_map(item, |value| read_plain(value, NESTING_DEPTH_MAX)),
-        Form::DynamoDb => read_map(item, read_typed),
-    }
-    .map(Item)
-}
-
-/// Parses one value.
-pub(crate) fn read_value(form: Form, text: &str) -> Result<Value, String> {
-    let json = serde_json::from_str(text)
-        .map_err(|error| format!("invalid JSON: {}", without_position(error)))?;
-    match form {
-        Form::Plain => read_plain(json, NESTING_DEPTH_MAX),
-        Form::DynamoDb => read_typed(json),
-    }
-}
-
-fn read_map(
-    members: Members<'_>,
-    read: impl Fn(&RawValue) -> Result<Value, String>,
-) -> Result<Map, String> {
-    let read = |(name, json)| match read(json) {
-        Ok(value) => Ok((name, value)),
-        Err(error) => Err(format!("{name}: {error}")),
-    };
-    members.into_iter().map(read).collect()
-}
-
-fn read_typed(json: &RawValue) -> Result<Value, String> {
-    let in_capitals = || {
-        let value = with_usual_types(serde_json::from_str(json.get()).ok()?);
-        value_from_json(&serde_json::value::to_raw_value(&value).ok()?).ok()
-    };
-    value_from_json(json)
-        .or_else(|error| in_capitals().ok_or(error))
-        .map_err(|error| format!("invalid DynamoDB JSON: {}", without_position(error)))
-}
-
-/// Converts the types of AWS Data Pipeline's exports, such as `s`, `nS` and `nULLValue`.
-fn with_usual_types(value: serde_json::Value) -> serde_json::Value {
-    use serde_json::Value::{Array, Object};
-    let Object(typed) = value else { return value };
-    let convert = |(name, content): (String, _)| {
-        let content = match content {
-            Object(map) => map.into_iter().map(|(name, it)| (name, with_usual_types(it))).collect(),
-            Array(list) => list.into_iter().map(with_usual_types).collect(),
-            scalar => scalar,
-        };
-        (name.trim_end_matches("Value").to_ascii_uppercase(), content)
-    };
-    typed.into_iter().map(convert).collect()
-}
-
-/// `levels` is the number of maps and lists that may still be opened.
-fn read_plain(json: &RawValue, levels: usize) -> Result<Value, String> {
-    let text = json.get();
-    let child = |json: &RawValue| read_plain(json, levels - 1);
-    Ok(match text.as_bytes().first() {
-        Some(b'{' | b'[') if levels == 0 => return Err(ItemError::TooDeep.to_string()),
-        Some(b'{') => Value::M(read_map(members(text).map_err(without_position)?, child)?),
-        Some(b'[') => {
-            let values: Vec<&RawValue> = serde_json::from_str(text).map_err(without_position)?;
-            Value::L(values.into_iter().map(child).collect::<Result<_, _>>()?)
-        }
-        Some(b'"') => Value::S(serde_json::from_str(text).map_err(without_position)?),
-        Some(b't' | b'f') => Value::Bool(text == "true"),
-        Some(b'n') => Value::Null,
-        _ => Value::N(number(text)?),
-    })
-}
-
-pub(crate) fn number(text: &str) -> Result<Number, String> {
-    text.parse().map_err(|error| format!("{text}: {error}"))
-}
-
-pub(crate) fn bytes(text: &str) -> Result<Vec<u8>, String> {
-    BASE64_STANDARD.decode(text).map_err(|error| format!("{text} is not base64: {error}"))
 }
 
 /// Formats an item as one line.
@@ -180,10 +46,15 @@ pub(crate) fn is_plain(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use forebay_dynamodb::{ItemSyntax, JsonText};
+    use forebay_services::formats::cells::number;
+
     use super::*;
 
     fn item(form: Form, text: &str) -> Result<Item, String> {
-        read(form, members(text).map_err(without_position)?)
+        let syntax = if form == Form::Plain { ItemSyntax::Plain } else { ItemSyntax::DynamoDb };
+        let bytes = JsonText::new(text)?.root().object()?.to_item_bytes(syntax)?;
+        Ok(ItemRef::trusted(&bytes).into())
     }
 
     #[test]
@@ -212,7 +83,6 @@ mod tests {
         let typed = item(Form::DynamoDb, typed).unwrap();
         assert_eq!(write(Form::Plain, &typed), r#"{"b":["AAE="],"s":[1,2]}"#);
         assert!(!typed.0.values().any(is_plain));
-        assert_eq!(read_value(Form::Plain, "15e-1"), number("1.5").map(Value::N));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use forebay_core::message::ErrorCause;
 use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
+use forebay_dynamodb::{ItemSyntax, JsonText};
 use forebay_net::client::{
     CapacityMeter, Client, ClientConfig, ClientError, Index, Pages, SortKey, Table,
 };
@@ -29,6 +30,7 @@ use forebay_server::admin_client::transport::{Identity, Nodes};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{console, identity};
 use forebay_services::backup::SystemClient;
+use forebay_services::formats::cells;
 use serde_json::value::RawValue;
 use tokio::runtime::Runtime;
 
@@ -403,13 +405,15 @@ async fn put_all(args: &PutArgs, table: Table) -> Result<(), Failure> {
 }
 
 fn parse_item(json: &RawValue, written: Notation, schema: &KeySchema) -> Result<Item, String> {
-    let members = json::members(json.get()).map_err(json::without_position)?;
-    let form = match written.form() {
-        Form::Plain => Form::of(&members, &schema.partition.name).unwrap_or(Form::Plain),
-        form => form,
+    let text = JsonText::new(json.get())?;
+    let object = text.root().object()?;
+    let syntax = match written.form() {
+        Form::Plain => object.syntax(&schema.partition.name).unwrap_or(ItemSyntax::Plain),
+        Form::DynamoDb => ItemSyntax::DynamoDbOrPipeline,
     };
-    let item = json::read(form, members)?;
-    check_item(schema, &item, &mut KeyBuf::new()).map(|()| item)
+    let bytes = object.to_item_bytes(syntax)?;
+    let item = ItemRef::trusted(&bytes);
+    check_key(schema, item, &mut KeyBuf::new()).map(|()| item.into())
 }
 
 pub(crate) fn query(args: &QueryArgs) -> Result<(), Failure> {
@@ -499,10 +503,13 @@ async fn print_all(mut pages: Pages<'_>, args: &ListArgs) -> Result<(), Failure>
     Ok(())
 }
 
-/// Checks that an item is valid in a table with this schema, and leaves its encoded key in `key`.
-pub(crate) fn check_item(schema: &KeySchema, item: &Item, key: &mut KeyBuf) -> Result<(), String> {
-    let bytes = item.to_bytes().map_err(|error| format!("invalid item: {error}"))?;
-    let Err(error) = schema.extract_from_item(&[0; 16], ItemRef::trusted(&bytes), key) else {
+/// Checks that an item has a valid key for this schema, and leaves the encoded key in `key`.
+pub(crate) fn check_key(
+    schema: &KeySchema,
+    item: ItemRef<'_>,
+    key: &mut KeyBuf,
+) -> Result<(), String> {
+    let Err(error) = schema.extract_from_item(&[0; 16], item, key) else {
         return Ok(());
     };
     let name = |part| match (part, &schema.sort) {
@@ -510,7 +517,9 @@ pub(crate) fn check_item(schema: &KeySchema, item: &Item, key: &mut KeyBuf) -> R
         _ => &schema.partition.name,
     };
     Err(match error {
-        KeyError::Missing { part } => missing_key(part, name(part), item.0.keys()),
+        KeyError::Missing { part } => {
+            missing_key(part, name(part), item.iter_encoded().map(|it| it.0))
+        }
         KeyError::WrongType { part, .. }
         | KeyError::Empty { part }
         | KeyError::TooLong { part, .. } => format!("invalid key: {}: {error}", name(part)),
@@ -522,9 +531,9 @@ pub(crate) fn check_item(schema: &KeySchema, item: &Item, key: &mut KeyBuf) -> R
 pub(crate) fn missing_key<'n>(
     part: KeyPart,
     name: &str,
-    found: impl Iterator<Item = &'n String>,
+    found: impl Iterator<Item = &'n str>,
 ) -> String {
-    let found: Vec<&String> = found.take(10).collect();
+    let found: Vec<&str> = found.take(10).collect();
     format!("invalid key: the {part} attribute {name} is missing among {found:?}")
 }
 
@@ -590,8 +599,8 @@ pub(crate) fn cut_at(table: &TableDescription, words: &[String]) -> Result<Separ
 fn value_of(attribute: &KeyAttribute, word: &str) -> Result<Value, Failure> {
     let value = match attribute.key_type {
         KeyType::S => Ok(Value::S(word.to_owned())),
-        KeyType::N => json::number(word).map(Value::N),
-        KeyType::B => json::bytes(word).map(Value::B),
+        KeyType::N => cells::number(word).map(Value::N),
+        KeyType::B => cells::bytes(word).map(Value::B),
     };
     value.map_err(|words| {
         let hint = json_hint(word).unwrap_or_default();

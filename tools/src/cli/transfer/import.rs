@@ -118,7 +118,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         .or(definition.as_ref().and_then(|it| it.settings.features.ttl_attribute.as_deref()));
 
     let fingerprint = source.fingerprint()?;
-    let checked = source.check(&schema, args.keep_last, ttl).map_err(nothing_stored)?;
+    let checked = source.check(&schema, args.keep_last, ttl, &[]).map_err(nothing_stored)?;
     checked.notes.iter().for_each(|note| console::note(note));
     if own_ttl.is_some() && checked.expired > 0 {
         let (count, table) = (checked.expired, &args.table);
@@ -146,7 +146,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if checkpoint.stored_items() > 0 {
         console::note(&format!("resuming after {}", counted(checkpoint.stored_items(), "item")));
     }
-    if let Err(failure) = store(&runtime, &table, &source, checked.items, &mut checkpoint) {
+    if let Err(failure) = store(&runtime, &table, &source, &checked.spool, &mut checkpoint) {
         let outcome = match created {
             Some(created) if runtime.block_on(delete(&client, &args.table, created.id)) => {
                 checkpoint.remove();
@@ -169,7 +169,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     console::note(&format!(
         "{} stored in {}",
-        counted(checked.items - checked.replaced, "item"),
+        counted(checked.spool.items() - checked.replaced, "item"),
         args.table
     ));
     let mut restored = Ok(());

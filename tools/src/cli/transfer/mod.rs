@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   table ── archive or scan ──► folder, as DynamoDB exports to S3, or one CSV or JSON file
-//!   table ◄── store ◄── check ◄── folder, file or standard input
+//!   table ◄── store ◄── spool ◄── check ◄── folder, file or standard input
 //! ```
 //!
 //! | module | job |
@@ -14,12 +14,13 @@
 //! | `output` | passes an export's items to a folder or a file, and records its checkpoints |
 //! | `file`, `stream` | an export as one file; that file's bytes |
 //! | `source` | what is imported; the check that precedes the first write |
+//! | `spool` | the checked items, encoded, until they are stored |
 //! | `store` | sorted writes, and the record from which a killed import resumes |
 //! | `duplicates` | finds repeated keys in bounded memory |
 //! | `json`, `csv` | the formats, on top of [`formats`](forebay_services::formats) |
 //! | `capacity`, `settings` | read and restore a table's definition |
 //!
-//! An import reads its source twice, so an invalid file stores nothing. Both commands resume when they are repeated
+//! An import checks all items first, so an invalid file stores nothing. Both commands resume when they are repeated
 //! after a kill: an export after its last checkpoint, an import after its last complete batch.
 
 mod capacity;
@@ -36,12 +37,13 @@ pub(super) mod on_nodes;
 mod output;
 mod settings;
 mod source;
+mod spool;
 mod store;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-use forebay_core::item::Item;
+use forebay_core::item::ItemRef;
 use forebay_core::table::{KeyAttribute, KeySchema};
 use forebay_server::exit::Failure;
 use forebay_services::formats::{RECORD_BYTES_MAX, definition};
@@ -52,7 +54,7 @@ pub(crate) use export::{Args as ExportArgs, run as export};
 pub(crate) use import::{Args as ImportArgs, run as import};
 
 /// Receives each item of a file, with the line on which the item begins.
-type Sink<'a> = dyn FnMut(u64, Item) -> Result<(), Failure> + 'a;
+type Sink<'a> = dyn FnMut(u64, ItemRef<'_>) -> Result<(), Failure> + 'a;
 
 fn key_attributes(schema: &KeySchema) -> impl Iterator<Item = &KeyAttribute> {
     std::iter::once(&schema.partition).chain(&schema.sort)

@@ -6,10 +6,11 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use encoding_rs::Encoding;
-use forebay_core::item::Item;
+use forebay_core::derived::index::check_item;
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::key::KeyBuf;
 use forebay_core::plural::counted;
-use forebay_core::table::KeySchema;
+use forebay_core::table::{Index, KeySchema};
 use forebay_net::client::availability::unix_seconds;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::formats::ion;
@@ -18,15 +19,16 @@ use super::definition::Definition;
 use super::duplicates::{Keys, Position};
 use super::folder::Folder;
 use super::input::Input;
+use super::spool::Spool;
 use super::{Sink, csv, json, settings};
-use crate::cli::data::{check_item, of_file};
+use crate::cli::data::{check_key, of_file};
 use crate::cli::progress::Progress;
 
 /// Items between two updates of the progress.
 pub(super) const PROGRESS_ITEMS: u64 = 64;
 
 /// Receives each item of a source, with its encoded key.
-type Visitor<'a> = dyn FnMut(Position, &[u8], Item) -> Result<(), Failure> + 'a;
+type Visitor<'a> = dyn FnMut(Position, &[u8], ItemRef<'_>) -> Result<(), Failure> + 'a;
 
 /// A folder, a file, or a copy of a pipe.
 pub(super) struct Source {
@@ -47,9 +49,8 @@ enum Format {
 }
 
 /// The result of a successful check.
-#[derive(Debug)]
 pub(super) struct Checked {
-    pub(super) items: u64,
+    pub(super) spool: Spool,
     /// Items that a later one with the same key replaces.
     pub(super) replaced: u64,
     /// Items that the TTL would delete now.
@@ -115,6 +116,9 @@ impl Source {
 
     /// A text that changes when the files or the options do.
     pub(super) fn fingerprint(&self) -> Result<String, Failure> {
+        if self.is_pipe() {
+            return Ok(String::new());
+        }
         let mut text = match &self.format {
             Format::Csv(options) => format!("{options:?}"),
             _ => String::new(),
@@ -126,12 +130,14 @@ impl Source {
         Ok(text)
     }
 
-    /// Reads everything without storing it: every item must be valid, and every key distinct unless `keep_last`.
+    /// Converts everything without storing it: every item must be valid and fit the keys of `indexes`, and every key
+    /// must be distinct unless `keep_last`. A pipe cannot be read again afterwards.
     pub(super) fn check(
         &self,
         schema: &KeySchema,
         keep_last: bool,
         ttl_attribute: Option<&str>,
+        indexes: &[Index],
     ) -> Result<Checked, Failure> {
         let (mut starts, mut total_bytes) = (Vec::new(), 0);
         for file in &self.files {
@@ -139,39 +145,52 @@ impl Source {
             total_bytes += fs::metadata(&file.path).map_err(of_file(&file.path))?.len();
         }
         let temporary = std::env::temp_dir();
-        let (mut keys, mut items, mut expired) = (Keys::new(), 0, 0);
+        let (mut keys, mut spool, mut expired) = (Keys::new(), Spool::new(), 0);
         let mut progress = Progress::new("checking", total_bytes);
-        let notes = self.read(schema, &mut |position, key, item| {
-            expired += u64::from(
-                ttl_attribute.is_some_and(|it| settings::has_expired(&item, it, unix_seconds())),
-            );
-            items = position.item;
-            if position.item.is_multiple_of(PROGRESS_ITEMS) {
-                let file = position.file as usize;
-                progress.update(starts[file] + self.files[file].read_bytes(), items);
+        let notes = self.convert(schema, &mut |position, key, item| {
+            let file = position.file as usize;
+            for index in indexes {
+                check_item(&index.name, &index.schema, item)
+                    .map_err(|(_, why)| self.files[file].invalid(position.line, why))?;
             }
-            keys.add(key, position).map_err(of_file(&temporary))
+            expired += u64::from(
+                ttl_attribute.is_some_and(|it| settings::has_expired(item, it, unix_seconds())),
+            );
+            if position.item.is_multiple_of(PROGRESS_ITEMS) {
+                progress.update(starts[file] + self.files[file].read_bytes(), position.item);
+            }
+            keys.add(key, position).map_err(of_file(&temporary))?;
+            spool.push(item)
         })?;
+        // The spool replaces the copy, whose space the sorting can use.
+        if let Some(copy) = &self.copy {
+            copy.set_len(0).map_err(of_file(&temporary))?;
+        }
         let duplicates = keys.duplicates().map_err(of_file(&temporary))?;
         match duplicates.first {
             Some((later, earlier)) if !keep_last => {
                 Err(self.duplicate(later, earlier, duplicates.count))
             }
-            _ => Ok(Checked { items, replaced: duplicates.count, expired, notes }),
+            _ => Ok(Checked { spool, replaced: duplicates.count, expired, notes }),
         }
     }
 
-    /// Passes every item to the visitor, and returns notes for the user.
+    /// Passes every item in its owned form.
     pub(super) fn read(
         &self,
         schema: &KeySchema,
-        visit: &mut Visitor<'_>,
+        visit: &mut impl FnMut(Position, &[u8], Item) -> Result<(), Failure>,
     ) -> Result<Vec<String>, Failure> {
+        self.convert(schema, &mut |position, key, item| visit(position, key, item.into()))
+    }
+
+    /// Passes every item to the visitor, and returns notes for the user.
+    fn convert(&self, schema: &KeySchema, visit: &mut Visitor<'_>) -> Result<Vec<String>, Failure> {
         let (mut key, mut items, mut notes) = (KeyBuf::new(), 0, Vec::new());
         for (index, file) in self.files.iter().enumerate() {
             let items_before = items;
-            let sink = &mut |line, item| {
-                check_item(schema, &item, &mut key).map_err(|it| file.invalid(line, it))?;
+            let sink: &mut Sink<'_> = &mut |line, item| {
+                check_key(schema, item, &mut key).map_err(|it| file.invalid(line, it))?;
                 items += 1;
                 visit(Position { item: items, file: index as u64, line }, key.as_bytes(), item)
             };
@@ -220,7 +239,8 @@ fn is_ion(input: &Input) -> Result<bool, Failure> {
 fn read_ion(input: &Input, sink: &mut Sink<'_>) -> Result<(), Failure> {
     let mut records = ion::Records::new(input.open()?);
     while let Some((line, record)) = records.next_record()? {
-        sink(line, ion::item(record).map_err(|why| input.invalid(line, why))?)?;
+        let item = ion::item_bytes(record).map_err(|why| input.invalid(line, why))?;
+        sink(line, ItemRef::trusted(&item))?;
     }
     Ok(())
 }

@@ -1,21 +1,21 @@
-//! Writes a checked source to a table in sorted runs, and records how far it is so that a killed import can resume.
+//! Writes the checked items of a source to a table in sorted runs, and records how far it is so that a killed import can resume.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use forebay_archive::{RunSorter, write_order};
-use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::KeySchema;
-use forebay_net::client::{BatchWrite, Table};
+use forebay_net::client::Table;
 use forebay_server::exit::{Exit, Failure, of_file};
 use forebay_services::host;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
-use super::duplicates::Position;
 use super::source::{PROGRESS_ITEMS, Source};
+use super::spool::Spool;
 use super::write_whole;
 use crate::cli::data::failed;
 use crate::cli::data::retry::Retries;
@@ -24,6 +24,9 @@ use crate::cli::progress::Progress;
 
 pub(super) const BATCH_ITEMS_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// Whether it deletes, and the encoded key or item.
+type Write = (bool, Vec<u8>);
 
 /// How many items of which source are in which table. It is kept in a file beside the source.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -102,7 +105,7 @@ pub(super) fn store(
     runtime: &Runtime,
     table: &Table,
     source: &Source,
-    total_items: u64,
+    spool: &Spool,
     checkpoint: &mut Checkpoint,
 ) -> Result<(), Failure> {
     if checkpoint.made_table {
@@ -111,55 +114,51 @@ pub(super) fn store(
     let (description, mut retries) = (table.description(), Retries::on_throttle_or_outage());
     let keys = (&description.schema, &description.hash_seed);
     let sorter = RunSorter::for_import(host::runtime());
-    store_sorted(source, keys, total_items, sorter, checkpoint, &mut |writes| {
+    let fingerprint = checkpoint.source.clone();
+    store_sorted(spool, keys, sorter, checkpoint, &mut |writes| {
+        ensure_unchanged(source, &fingerprint)?;
         runtime.block_on(store_batch(table, writes, &mut retries))?;
         if table.description().id != description.id {
             let message = format!("table {} was deleted and created again", table.name());
             return Err(Failure::new(Exit::Other, message));
         }
         Ok(())
-    })
+    })?;
+    ensure_unchanged(source, &fingerprint)
 }
 
 /// Passes each batch to `write`. Of the items with one key, the source's last is written last.
 fn store_sorted(
-    source: &Source,
+    spool: &Spool,
     (schema, hash_seed): (&KeySchema, &[u8; 16]),
-    total_items: u64,
     mut sorter: RunSorter,
     checkpoint: &mut Checkpoint,
-    write: &mut dyn FnMut(Vec<BatchWrite>) -> Result<(), Failure>,
+    write: &mut dyn FnMut(Vec<Write>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let of_scratch = of_file(Path::new("the temporary file in $TMPDIR or /var/tmp"));
     let (resumed, mut skipped_items, mut key) = (checkpoint.run, 0, KeyBuf::new());
-    let mut progress = Progress::new("sorting", total_items);
-    source.read(schema, &mut |Position { item: number, .. }, _, item| {
+    let mut progress = Progress::new("sorting", spool.items());
+    spool.read(&mut |number, item| {
         if number <= checkpoint.items {
             return Ok(());
         }
-        let bytes = item.to_bytes().expect("the source has checked the item");
-        schema
-            .extract_from_item(hash_seed, ItemRef::trusted(&bytes), &mut key)
-            .expect("and its key");
+        schema.extract_from_item(hash_seed, item, &mut key).expect("the key was checked");
         if number <= resumed.end && write_order(key.as_bytes()) < resumed.order {
             skipped_items += 1;
         } else {
-            sorter.push(key.as_bytes(), &bytes);
+            sorter.push(key.as_bytes(), item.bytes());
         }
         if number.is_multiple_of(PROGRESS_ITEMS) {
             progress.update(number, number);
         }
-        if !sorter.is_full() && number != total_items {
+        if !sorter.is_full() && number != spool.items() {
             return Ok(());
         }
         progress.set_step("importing");
         let mut run = sorter.take().map_err(&of_scratch)?;
         while run.next_order().is_some() {
-            ensure_unchanged(source, checkpoint)?;
             let batch = run.next_batch(BATCH_ITEMS_MAX, BATCH_BYTES_MAX).map_err(&of_scratch)?;
-            write(
-                batch.iter().map(|(_, it)| BatchWrite::Put(ItemRef::trusted(it).into())).collect(),
-            )?;
+            write(batch.into_iter().map(|(_, item)| (false, item)).collect())?;
             if let Some(order) = run.next_order() {
                 checkpoint.run =
                     PartialRun { end: number, order, items: skipped_items + run.passed_rows() };
@@ -171,12 +170,12 @@ fn store_sorted(
         checkpoint.save();
         progress.set_step("sorting");
         Ok(())
-    })?;
-    ensure_unchanged(source, checkpoint)
+    })
 }
 
-fn ensure_unchanged(source: &Source, checkpoint: &Checkpoint) -> Result<(), Failure> {
-    match source.fingerprint()? == checkpoint.source {
+/// A file that is still being written may have more items than the spool.
+fn ensure_unchanged(source: &Source, fingerprint: &str) -> Result<(), Failure> {
+    match source.fingerprint()? == fingerprint {
         true => Ok(()),
         false => Err(Failure::new(Exit::Other, "the file changed during the import")),
     }
@@ -185,19 +184,20 @@ fn ensure_unchanged(source: &Source, checkpoint: &Checkpoint) -> Result<(), Fail
 /// Sends the failed writes again until none is left.
 pub(super) async fn store_batch(
     table: &Table,
-    mut writes: Vec<BatchWrite>,
+    writes: Vec<Write>,
     retries: &mut Retries,
 ) -> Result<(), Failure> {
+    let mut writes = Arc::new(writes);
     loop {
-        let results = table.batch_write(&writes).await.map_err(failed)?;
+        let results = table.batch_write_encoded(Arc::clone(&writes)).await.map_err(failed)?;
         if results.iter().any(Result::is_ok) {
             retries.made_progress();
         }
-        let mut outcomes = results.iter();
-        writes.retain(|_| outcomes.next().is_some_and(Result::is_err));
         let errors = results.iter().filter_map(|result| result.as_ref().err());
         // A permanent error, if there is one.
         let Some(error) = errors.min_by_key(|error| is_transient(error)) else { return Ok(()) };
+        let mut outcomes = results.iter();
+        Arc::make_mut(&mut writes).retain(|_| outcomes.next().is_some_and(Result::is_err));
         if !retries.wait(error).await {
             let is_full = error.code() == Some(ErrorCode::DiskFull);
             let exit = if is_full { Exit::DiskFull } else { Exit::Other };
@@ -210,7 +210,7 @@ pub(super) async fn store_batch(
 mod tests {
     use std::collections::BTreeMap;
 
-    use forebay_core::item::Item;
+    use forebay_core::item::{Item, ItemRef};
     use forebay_core::table::KeyType;
 
     use super::*;
@@ -229,6 +229,7 @@ mod tests {
         let lines = Vec::from_iter((0..5_000).map(|it| format!("{},{it}", it % 3_500)));
         fs::write(&file, format!("id,n\n{}", lines.join("\n"))).unwrap();
         let source = Source::open(file.path(), "t", None, &Default::default()).unwrap();
+        let spool = source.check(&schema, true, None, &[]).unwrap().spool;
         let by_id = |item: Item| (format!("{:?}", item.0["id"]), item);
         let item =
             |it: u32| Item::new().with("id", (it % 3_500).to_string()).with("n", it.to_string());
@@ -236,29 +237,22 @@ mod tests {
         let (small, large) = (200_000, 1 << 20);
         for (first, second) in [(large, large), (large, small), (small, large)] {
             for batches in 1..4 {
-                let mut checkpoint =
-                    Checkpoint { source: source.fingerprint().unwrap(), ..Checkpoint::default() };
+                let mut checkpoint = Checkpoint::default();
                 let (mut table, mut written) = (BTreeMap::new(), 0);
                 for (memory_bytes, mut left) in [(first, batches), (second, 99)] {
                     let sorter = RunSorter::new(host::runtime(), memory_bytes, 0);
-                    let write = &mut |writes: Vec<BatchWrite>| {
+                    let write = &mut |writes: Vec<Write>| {
                         left =
                             u8::checked_sub(left, 1).ok_or(Failure::new(Exit::Other, "killed"))?;
                         written += writes.len();
-                        for write in writes {
-                            let BatchWrite::Put(item) = write else { panic!("a delete") };
-                            table.extend([by_id(item)]);
+                        for (deletes, item) in writes {
+                            assert!(!deletes);
+                            table.extend([by_id(ItemRef::trusted(&item).into())]);
                         }
                         Ok(())
                     };
-                    let result = store_sorted(
-                        &source,
-                        (&schema, &[7; 16]),
-                        5_000,
-                        sorter,
-                        &mut checkpoint,
-                        write,
-                    );
+                    let result =
+                        store_sorted(&spool, (&schema, &[7; 16]), sorter, &mut checkpoint, write);
                     assert_eq!(result.is_err(), left == 0);
                     checkpoint = serde_json::from_value(serde_json::json!(checkpoint)).unwrap();
                 }

@@ -11,10 +11,13 @@
 //! | `DYNAMODB` | any value in DynamoDB JSON: `{"L":[{"B":"AAE="}]}` |
 //! | `AUTO` | whichever of these the cell looks like |
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
 use std::fmt;
 
-use forebay_core::item::{Number, Value};
+use forebay_core::item::{Container, ContainerWriter, Number, Value, ValueRef};
+use forebay_dynamodb::{ItemSyntax, JsonText};
+use forebay_services::formats::cells::{self, Cell};
+use forebay_services::formats::without_position;
 
 use super::ReadOptions;
 use crate::cli::data::json::{self, Form};
@@ -41,19 +44,24 @@ impl Kind {
         matches!(self.0, "SS" | "NS" | "BS")
     }
 
-    /// The type that a cell looks like. `01234` and `1.10` are text, because a number would lose a digit.
-    pub(super) fn guess(cell: &str) -> Kind {
-        let is_set = |kind| cell.starts_with('{') && set(kind, cell).is_ok();
-        match cell {
+    /// The type that a cell looks like. `01234` and `1.10` are text, because a number would lose a digit. A set, or a
+    /// map or list with members, is recognized by converting it, so its encoding is returned too.
+    pub(super) fn guess(cell: &str) -> (Kind, Option<Vec<u8>>) {
+        let braced = |kind| cell.starts_with('{').then(|| set(kind, cell).ok()).flatten();
+        if let Some(value) =
+            console_container(cell).or_else(|| braced("SS")).or_else(|| braced("NS"))
+        {
+            return (Kind(ValueRef::trusted(&value).type_name()), Some(value));
+        }
+        let kind = match cell {
             "true" | "false" => Kind("BOOL"),
             "null" => Kind::NULL,
             "{}" => Kind("M"),
             "[]" => Kind("L"),
             _ if cell.parse().is_ok_and(|number: Number| number.to_string() == cell) => Kind("N"),
-            _ if is_set("SS") => Kind("SS"),
-            _ if is_set("NS") => Kind("NS"),
-            _ => console_container(cell).map_or(Kind::S, |value| Kind(value.type_name())),
-        }
+            _ => Kind::S,
+        };
+        (kind, None)
     }
 }
 
@@ -64,72 +72,90 @@ impl fmt::Display for Kind {
 }
 
 /// The value of a cell. `is_export` says that the header has the type, so maps and lists are plain JSON.
-pub(super) fn parse(
-    cell: &str,
+pub(super) fn parse<'c>(
+    cell: &'c str,
     kind: Kind,
     is_export: bool,
     options: &ReadOptions,
-) -> Result<Value, String> {
+) -> Result<Cell<'c>, String> {
     let text = cell.trim();
     match kind.0 {
-        "S" => Ok(Value::S(cell.to_owned())),
-        "B" => json::bytes(text).map(Value::B),
-        "AUTO" => parse(cell, Kind::guess(cell), false, options),
-        "NULL" => Ok(Value::Null),
-        _ if text == "null" => Ok(Value::Null),
-        "N" => number(text, options).map(Value::N),
-        "BOOL" if text.eq_ignore_ascii_case("true") => Ok(Value::Bool(true)),
-        "BOOL" if text.eq_ignore_ascii_case("false") => Ok(Value::Bool(false)),
+        "S" => Ok(Cell::text(cell)),
+        "B" => cells::bytes(text).map(Cell::Binary),
+        "AUTO" => match Kind::guess(cell) {
+            (_, Some(value)) => Ok(Cell::Encoded(value)),
+            (kind, None) => parse(cell, kind, false, options),
+        },
+        "NULL" => Ok(Cell::Borrowed(ValueRef::Null)),
+        _ if text == "null" => Ok(Cell::Borrowed(ValueRef::Null)),
+        "N" => number(text, options).map(Cell::Number),
+        "BOOL" if text.eq_ignore_ascii_case("true") => Ok(Cell::Borrowed(ValueRef::Bool(true))),
+        "BOOL" if text.eq_ignore_ascii_case("false") => Ok(Cell::Borrowed(ValueRef::Bool(false))),
         "BOOL" => Err(format!("{text} is neither true nor false")),
-        "DYNAMODB" => json::read_value(Form::DynamoDb, text),
+        "DYNAMODB" => json_value(ItemSyntax::DynamoDbOrPipeline, text).map(Cell::Encoded),
         "M" | "L" => {
             let console = if is_export { None } else { console_container(text) };
-            let value = console.map_or_else(|| json::read_value(Form::Plain, text), Ok)?;
-            let is_kind = value.type_name() == kind.0;
-            is_kind.then_some(value).ok_or_else(|| format!("{text} is not of the type {kind}"))
+            let value = console.map_or_else(|| json_value(ItemSyntax::Plain, text), Ok)?;
+            let is_kind = ValueRef::trusted(&value).type_name() == kind.0;
+            is_kind
+                .then_some(Cell::Encoded(value))
+                .ok_or_else(|| format!("{text} is not of the type {kind}"))
         }
-        kind => set(kind, text),
+        kind => set(kind, text).map(Cell::Encoded),
     }
 }
 
-/// A map or list whose members are in DynamoDB JSON. An empty one is no evidence of that, and gives None.
-pub(super) fn console_container(cell: &str) -> Option<Value> {
+fn json_value(syntax: ItemSyntax, text: &str) -> Result<Vec<u8>, String> {
+    let text = JsonText::new(text)
+        .map_err(|error| format!("invalid JSON: {}", without_position(error)))?;
+    text.root().to_value_bytes(syntax)
+}
+
+/// The encoding of a map or list whose members are in DynamoDB JSON. An empty one is no evidence of that, and gives
+/// None.
+pub(super) fn console_container(cell: &str) -> Option<Vec<u8>> {
     let kind = match cell.as_bytes().first()? {
         b'{' => "M",
         b'[' => "L",
         _ => return None,
     };
-    let typed = format!("{{\"{kind}\":{cell}}}");
-    let has_members = cell.contains('"') && json::members(&typed).is_ok_and(|it| it.len() == 1);
-    has_members.then(|| json::read_value(Form::DynamoDb, &typed).ok()).flatten()
+    let typed = cell.contains('"').then(|| format!("{{\"{kind}\":{cell}}}"))?;
+    // Unlike `new`, this does not look for the cause of an error.
+    let (text, length) = JsonText::first_of(&typed)?;
+    let is_one_value = length == typed.len() && text.root().object().ok()?.iter().len() == 1;
+    is_one_value.then(|| text.root().to_value_bytes(ItemSyntax::DynamoDbOrPipeline).ok()).flatten()
 }
 
-fn set(kind: &str, text: &str) -> Result<Value, String> {
-    fn collect<T: Ord>(
-        members: &[Value],
-        member: impl Fn(&Value) -> Option<T>,
-    ) -> Option<BTreeSet<T>> {
-        members.iter().map(member).collect::<Option<BTreeSet<T>>>().filter(|set| !set.is_empty())
-    }
-
+/// The encoding of a set. Repeated members count once.
+fn set(kind: &str, text: &str) -> Result<Vec<u8>, String> {
     let braced = text.strip_prefix('{').and_then(|text| text.strip_suffix('}'));
-    let array = braced.map_or_else(|| text.to_owned(), |members| format!("[{members}]"));
-    let string = |value: &Value| if let Value::S(it) = value { Some(it.clone()) } else { None };
-    let number = |value: &Value| if let Value::N(it) = value { Some(*it) } else { None };
-    let set = match (kind, json::read_value(Form::Plain, &array)?) {
-        ("SS", Value::L(members)) => collect(&members, string).map(Value::Ss),
-        ("NS", Value::L(members)) => collect(&members, number).map(Value::Ns),
-        ("BS", Value::L(members)) => {
-            collect(&members, |member| json::bytes(&string(member)?).ok()).map(Value::Bs)
-        }
+    let array = braced.map_or(Cow::Borrowed(text), |members| format!("[{members}]").into());
+    let list = json_value(ItemSyntax::Plain, &array)?;
+    let wrong = || format!("{text} is not a set of the type {kind} with at least one member");
+    let ValueRef::L(list) = ValueRef::trusted(&list) else { return Err(wrong()) };
+    let members = list.iter().map(|value| match (kind, value) {
+        ("SS", ValueRef::S(text)) => Some(Cow::Borrowed(text.as_bytes())),
+        ("NS", ValueRef::N(number)) => Some(Cow::Borrowed(number.as_bytes())),
+        ("BS", ValueRef::S(text)) => cells::bytes(text).ok().map(Cow::Owned),
         _ => None,
+    });
+    let mut members: Vec<_> = members.collect::<Option<_>>().ok_or_else(wrong)?;
+    members.sort_unstable();
+    members.dedup();
+    let container = match kind {
+        "SS" => Container::StringSet,
+        "NS" => Container::NumberSet,
+        _ => Container::BinarySet,
     };
-    set.ok_or_else(|| format!("{text} is not a set of the type {kind} with at least one member"))
+    let mut out = Vec::new();
+    let mut writer = ContainerWriter::begin(container, &mut out);
+    let pushed = members.iter().try_for_each(|member| writer.push_member(member, &mut out));
+    pushed.and_then(|()| writer.finish(&mut out)).map(|()| out).map_err(|_| wrong())
 }
 
 fn number(text: &str, options: &ReadOptions) -> Result<Number, String> {
     let number = match options.decimal_comma {
-        true => json::number(&with_decimal_point(text)?)?,
+        true => cells::number(&with_decimal_point(text)?)?,
         // A comma is a decimal mark in some countries and separates thousands in others.
         false if text.contains(',') => {
             return Err(format!(
@@ -143,7 +169,7 @@ fn number(text: &str, options: &ReadOptions) -> Result<Number, String> {
                 text.replace('.', "")
             ));
         }
-        false => json::number(text)?,
+        false => cells::number(text)?,
     };
     let is_code = match text.as_bytes() {
         [b'0', b'0'..=b'9', ..] => true,

@@ -212,6 +212,10 @@ fn names(cells: &[String], name: &str) -> bool {
 }
 
 fn is_same_name(a: &str, b: &str) -> bool {
+    // Every cell of every row is compared with the key's name.
+    if a.is_ascii() && b.is_ascii() {
+        return a.eq_ignore_ascii_case(b);
+    }
     a.chars().flat_map(char::to_lowercase).eq(b.chars().flat_map(char::to_lowercase))
 }
 

@@ -1,9 +1,10 @@
 //! Turns the rows of a CSV file into items. Whatever is ambiguous is an error that names the line and the remedy.
 
-use forebay_core::item::{Item, Value};
+use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::plural::counted;
 use forebay_core::table::KeySchema;
 use forebay_server::exit::Failure;
+use forebay_services::formats::cells::{Cell, RowEncoder};
 
 use super::super::Sink;
 use super::super::input::Input;
@@ -37,15 +38,17 @@ pub(in crate::cli::transfer) fn read(
     let options = &ReadOptions { decimal_point, ..options.clone() };
     let mut totals = Totals::of(&columns, options.decimal_comma);
     let guesses = vec![Guess::default(); columns.len()];
+    let named = columns.iter().enumerate().filter_map(|(at, it)| Some((at, &*it.as_ref()?.name)));
+    let mut encoder = RowEncoder::new(named);
     let mut parser = Parser { columns, guesses, options, quotes_everything, console_line: None };
     // `sep=;` is a directive to Excel, not a title.
     let mut skipped: Vec<Row> =
         titles.into_iter().filter(|row| !row.cells[0].starts_with("sep=")).collect();
-    let (mut last_line, mut footer_rows) = (0, 0);
-    while let Some(row) = rows.next_row()? {
+    let (mut row, mut last_line, mut footer_rows) = (Row::default(), 0, 0);
+    while rows.read_row(&mut row)? {
         if options.last_line.is_some_and(|last| row.line > last) {
             footer_rows += 1;
-            skipped.extend((footer_rows <= FOOTER_ROWS_MAX).then_some(row));
+            skipped.extend((footer_rows <= FOOTER_ROWS_MAX).then(|| std::mem::take(&mut row)));
             continue;
         }
         // `export` quotes every cell of an item that could be mistaken for a header or a total.
@@ -59,7 +62,7 @@ pub(in crate::cli::transfer) fn read(
         }
         totals.see(&row, is_item);
         last_line = row.line;
-        match parser.item(&row) {
+        match parser.item(&row, &mut encoder) {
             Ok(item) => sink(row.line, item)?,
             Err(message) if options.last_line.is_some() => {
                 return Err(input.invalid(row.line, message));
@@ -140,7 +143,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn item(&mut self, row: &Row) -> Result<Item, String> {
+    fn item<'e>(&mut self, row: &Row, encoder: &'e mut RowEncoder) -> Result<ItemRef<'e>, String> {
         if let Some(error) = &row.error {
             return Err(error.clone());
         }
@@ -152,69 +155,78 @@ impl Parser<'_> {
                 counted(row.cells.len(), "cell")
             ));
         }
-        let mut item = Item::new();
         for (index, cell) in row.cells.iter().enumerate() {
-            let Some(Some(column)) = self.columns.get(index) else {
-                if cell.trim().is_empty() {
-                    continue;
-                }
+            if !matches!(self.columns.get(index), Some(Some(_))) && !cell.trim().is_empty() {
                 return Err(format!(
                     "cell {} ({:.60}) has no name in the header: name its column, or remove it",
                     index + 1,
                     cell.trim()
                 ));
-            };
-            let (name, is_key) = (column.name.clone(), column.is_key);
-            match self.value(index, cell, row.line).map_err(|it| format!("{name}: {it}"))? {
-                None | Some(Value::Null) if is_key => {
-                    return Err(format!("the key attribute {name} is empty"));
-                }
-                None => {}
-                Some(_) if item.0.contains_key(&name) => {
-                    return Err(format!("{name} has two values"));
-                }
-                Some(value) => _ = item.0.insert(name, value),
             }
         }
-        Ok(item)
+        // The encoder takes the cells in the order of their names, but the user reads from the left.
+        let mut errors = Vec::new();
+        let item = encoder.encode(&row.cells, |index, cell| {
+            let value = self.value(index, cell, row.line);
+            let Column { name, is_key, .. } = self.columns[index].as_ref().expect("it has a name");
+            let error = match value {
+                Ok(None | Some(Cell::Borrowed(ValueRef::Null))) if *is_key => {
+                    format!("the key attribute {name} is empty")
+                }
+                Ok(value) => return Ok(value),
+                Err(cause) => format!("{name}: {cause}"),
+            };
+            errors.push((index, error));
+            Ok(None)
+        });
+        errors.into_iter().min().map_or(item, |(_, leftmost)| Err(leftmost))
     }
 
     /// The value of a cell in a named column; None if the cell is empty.
-    fn value(&mut self, index: usize, cell: &str, line: u64) -> Result<Option<Value>, String> {
+    fn value<'c>(
+        &mut self,
+        index: usize,
+        cell: &'c str,
+        line: u64,
+    ) -> Result<Option<Cell<'c>>, String> {
         let column = self.columns[index].as_ref().expect("the column has a name");
         let parse = |text, kind| cell::parse(text, kind, column.is_typed_in_header, self.options);
         let guess = &mut self.guesses[index];
         match (unescape(cell), column.kind) {
             (Some(text), None | Some(Kind::AUTO)) => {
                 guess.has_text = true;
-                return Ok(Some(Value::S(text.to_owned())));
+                return Ok(Some(Cell::text(text)));
             }
             (Some(text), Some(kind)) => return parse(text, kind).map(Some),
             (None, _) if cell.is_empty() => return Ok(None),
             (None, Some(kind)) if kind != Kind::S && cell.trim().is_empty() => return Ok(None),
             (None, Some(kind)) => return parse(cell, kind).map(Some),
+            // In a column of text, only maps, lists and sets still matter for a suggestion.
+            (None, None) if guess.has_text && !cell.starts_with(['{', '[']) => {
+                return Ok(Some(Cell::text(cell)));
+            }
             (None, None) => {}
         }
-        let kind = Kind::guess(cell);
+        let (kind, encoded) = Kind::guess(cell);
         if kind == Kind::S {
             guess.has_text = true;
-            return Ok(Some(Value::S(cell.to_owned())));
+            return Ok(Some(Cell::text(cell)));
         }
         guess.kind = Some(match guess.kind {
             None | Some(Kind::NULL) => kind,
             Some(earlier) if kind == earlier || kind == Kind::NULL => earlier,
             Some(_) => Kind::AUTO,
         });
-        let container = cell::console_container(cell);
+        let container = encoded.filter(|_| !kind.is_set());
         if container.is_some() || kind.is_set() && self.quotes_everything {
             self.console_line.get_or_insert(line);
         }
         if container.is_some() && self.quotes_everything {
-            return Ok(container);
+            return Ok(container.map(Cell::Encoded));
         }
         guess.has_lookalikes = true;
         guess.has_wrappers |= container.is_some();
-        Ok(Some(Value::S(cell.to_owned())))
+        Ok(Some(Cell::text(cell)))
     }
 
     /// Returns notes, or the line that shows the file to be the console's while types are undecided.

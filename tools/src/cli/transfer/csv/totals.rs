@@ -143,6 +143,10 @@ fn amount(text: &str, decimal_comma: bool) -> Option<f64> {
     }
     let text = text.trim_matches(|c: char| !c.is_ascii_digit() && !"-.".contains(c));
     let (point, thousands) = if decimal_comma { (',', '.') } else { ('.', ',') };
+    // Most numbers have no separators, and need no copy.
+    if !decimal_comma && let Ok(amount) = text.parse() {
+        return Some(amount);
+    }
     let text = text.replace([thousands, ' ', '\'', '\u{a0}', '\u{202f}'], "");
     text.replace(point, ".").parse().ok()
 }

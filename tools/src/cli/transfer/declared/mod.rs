@@ -18,10 +18,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use forebay_core::derived::index::check_item;
-use forebay_core::item::{Item, ItemRef};
+use forebay_core::item::Item;
 use forebay_core::plural::counted;
-use forebay_core::table::{Index, KeySchema, TableRecord, TableSettings};
+use forebay_core::table::{KeySchema, TableRecord, TableSettings};
 use forebay_dynamodb::table_from_json;
 use forebay_net::client::{BatchWrite, Client, Table};
 use forebay_server::console;
@@ -31,6 +30,7 @@ use serde_json::Value;
 
 use super::input::Input;
 use super::source::Source;
+use super::spool::Spool;
 use super::store::{BATCH_ITEMS_MAX, Checkpoint, store, store_batch};
 use super::{csv, import};
 use crate::api::{elements, usage};
@@ -65,8 +65,8 @@ pub(crate) struct Declared {
     /// Its logical id in a template, or its name.
     id: String,
     file: PathBuf,
-    /// The checked files of its items, each with their number.
-    sources: Vec<(Source, u64)>,
+    /// The checked files of its items, each with those items.
+    sources: Vec<(Source, Spool)>,
 }
 
 /// Reads and checks the tables of these files and directories. `note` gets remarks for the user.
@@ -251,17 +251,11 @@ impl Declared {
     fn add_items(&mut self, file: &Path, note: &mut dyn FnMut(&str)) -> Result<(), Failure> {
         let Blueprint { name, schema, settings } = &self.blueprint;
         let source = Source::open(file, name, None, &csv::ReadOptions::default())?;
-        let checked = source.check(schema, false, settings.features.ttl_attribute.as_deref())?;
-        let (file, indexes) = (file.display(), &settings.features.indexes);
-        // A new table takes its first items before its partitions know its indexes, which would then lack such an item.
-        if !indexes.is_empty() {
-            source.read(schema, &mut |position, _, item| {
-                let bytes = item.to_bytes().expect("the source has checked the item");
-                let check = |it: &Index| check_item(&it.name, &it.schema, ItemRef::trusted(&bytes));
-                let checked = indexes.iter().try_for_each(check);
-                checked.map_err(|(_, why)| usage(format!("{file}, line {}: {why}", position.line)))
-            })?;
-        }
+        let (ttl, indexes) =
+            (settings.features.ttl_attribute.as_deref(), &settings.features.indexes);
+        // A new table takes its first items before its partitions know its indexes, which would then lack an item that
+        // does not fit their keys.
+        let (checked, file) = (source.check(schema, false, ttl, indexes)?, file.display());
         checked.notes.iter().for_each(|it| note(&format!("{file}: {it}")));
         if checked.expired > 0 {
             note(&format!(
@@ -269,16 +263,16 @@ impl Declared {
                 counted(checked.expired, "expired item")
             ));
         }
-        self.sources.push((source, checked.items));
+        self.sources.push((source, checked.spool));
         Ok(())
     }
 
     /// Reads all its items into memory.
     pub(crate) fn items(&self) -> Result<Vec<Item>, Failure> {
         let mut items = Vec::new();
-        for (source, _) in &self.sources {
-            source.read(&self.blueprint.schema, &mut |_, _, item| {
-                items.push(item);
+        for (_, spool) in &self.sources {
+            spool.read(&mut |_, item| {
+                items.push(item.into());
                 Ok(())
             })?;
         }
@@ -358,7 +352,9 @@ impl Blueprint {
 /// Applies the writes, through throttles and outages.
 pub(crate) async fn write(table: &Table, writes: &[BatchWrite]) -> Result<(), Failure> {
     for batch in writes.chunks(BATCH_ITEMS_MAX) {
-        store_batch(table, batch.to_vec(), &mut Retries::on_throttle_or_outage()).await?;
+        let encoded: Result<_, _> = batch.iter().map(BatchWrite::encode).collect();
+        let encoded = encoded.map_err(|error| failed(error.into()))?;
+        store_batch(table, encoded, &mut Retries::on_throttle_or_outage()).await?;
     }
     Ok(())
 }
@@ -373,15 +369,15 @@ pub(in crate::cli) fn create(
     let client = runtime.block_on(connection.connect())?;
     let existing = runtime.block_on(client.list_tables()).map_err(failed)?;
     for Declared { blueprint, sources, .. } in &tables {
-        let (name, items) = (&blueprint.name, sources.iter().map(|it| it.1).sum::<u64>());
+        let (name, items) = (&blueprint.name, sources.iter().map(|it| it.1.items()).sum::<u64>());
         if existing.contains(name) {
             console::note(&format!("table {name} exists, and is left as it is"));
             continue;
         }
         let table = runtime.block_on(blueprint.begin(&client, items > 0))?;
-        let load = |(source, items): &(Source, u64)| {
+        let load = |(source, spool): &(Source, Spool)| {
             let mut checkpoint = Checkpoint::load(None, &table, source.fingerprint()?, true);
-            store(&runtime, &table, source, *items, &mut checkpoint)
+            store(&runtime, &table, source, spool, &mut checkpoint)
         };
         if let Err(failure) = sources.iter().try_for_each(load) {
             let is_deleted =

@@ -1,14 +1,13 @@
 //! JSON documents that can hold several tables: NoSQL Workbench models and `batch-write-item` requests.
 
-use std::collections::BTreeMap;
-
 use forebay_core::admission::Capacity;
 use forebay_core::table::{Index, KeyAttribute, KeySchema, KeyType, Projected, TableSettings};
+use forebay_dynamodb::{JsonObject, JsonValue};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::super::definition::Definition;
-use crate::cli::data::json::{Members, without_position};
+use crate::cli::data::json::without_position;
 
 /// One table of a document.
 pub(super) struct Table<'t> {
@@ -79,9 +78,9 @@ enum WriteRequest<'t> {
 }
 
 /// The document's table of this name, or its only table. None if the object is no such document.
-pub(super) fn table<'t>(object: &Members<'t>, name: &str) -> Result<Option<Table<'t>>, String> {
+pub(super) fn table<'t>(object: &JsonObject<'t>, name: &str) -> Result<Option<Table<'t>>, String> {
     let mut tables = match object.get("DataModel") {
-        Some(tables) if object.contains_key("ModelName") => model(tables)?,
+        Some(tables) if object.get("ModelName").is_some() => model(tables.text())?,
         _ => batch(object).unwrap_or_default(),
     };
     if tables.len() <= 1 {
@@ -98,7 +97,7 @@ pub(super) fn table<'t>(object: &Members<'t>, name: &str) -> Result<Option<Table
     }
 }
 
-fn model(tables: &RawValue) -> Result<Vec<Table<'_>>, String> {
+fn model(tables: &str) -> Result<Vec<Table<'_>>, String> {
     let invalid = |cause: String| format!("invalid NoSQL Workbench model: {cause}");
     let key = |key: ModelKey| match KeyType::from_name(&key.attribute_type) {
         Some(key_type) => Ok(KeyAttribute::new(&key.attribute_name, key_type)),
@@ -109,7 +108,7 @@ fn model(tables: &RawValue) -> Result<Vec<Table<'_>>, String> {
         Ok::<_, String>(KeySchema { partition, sort })
     };
     let tables: Vec<ModelTable<'_>> =
-        serde_json::from_str(tables.get()).map_err(|error| invalid(without_position(error)))?;
+        serde_json::from_str(tables).map_err(|error| invalid(without_position(error)))?;
     let mut found = Vec::new();
     for table in tables {
         let mut settings = TableSettings::default();
@@ -137,14 +136,13 @@ fn model(tables: &RawValue) -> Result<Vec<Table<'_>>, String> {
     Ok(found)
 }
 
-fn batch<'t>(object: &Members<'t>) -> Option<Vec<Table<'t>>> {
-    let wrapped = object.get("RequestItems").map(|it| serde_json::from_str(it.get()));
-    let tables: BTreeMap<String, &RawValue> = wrapped.unwrap_or_else(|| Ok(object.clone())).ok()?;
-    let table = |(name, requests): (String, &'t RawValue)| {
-        let requests: Vec<WriteRequest<'t>> = serde_json::from_str(requests.get()).ok()?;
+fn batch<'t>(object: &JsonObject<'t>) -> Option<Vec<Table<'t>>> {
+    let wrapped = object.get("RequestItems").map(JsonValue::object).transpose().ok()?;
+    let table = |(name, requests): (&str, JsonValue<'t>)| {
+        let requests: Vec<WriteRequest<'t>> = serde_json::from_str(requests.text()).ok()?;
         let items: Vec<_> =
             requests.into_iter().map(|WriteRequest::PutRequest { item }| item).collect();
-        (!items.is_empty()).then_some(Table { name, definition: None, items })
+        (!items.is_empty()).then_some(Table { name: name.to_owned(), definition: None, items })
     };
-    tables.into_iter().map(table).collect()
+    wrapped.as_ref().unwrap_or(object).iter().map(table).collect()
 }

@@ -12,16 +12,20 @@
 mod documents;
 mod scanner;
 
+use std::collections::BTreeMap;
+
+use forebay_core::item::ItemRef;
 use forebay_core::key::KeyPart;
 use forebay_core::table::KeySchema;
+use forebay_dynamodb::{ItemSyntax, JsonObject, JsonText, JsonValue};
 use forebay_server::exit::Failure;
 use forebay_services::formats::text::Lines;
-use serde_json::value::RawValue;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::definition::Definition;
 use super::input::Input;
 use super::{RECORD_BYTES_MAX, Sink};
-use crate::cli::data::json::{self, Form, Members, without_position};
+use crate::cli::data::json::without_position;
 use crate::cli::data::missing_key;
 use scanner::Scanner;
 
@@ -48,8 +52,9 @@ pub(super) fn is_json(input: &Input) -> Result<bool, Failure> {
 /// The key and the indexes of `table`, if the file is a Workbench model.
 pub(super) fn model(input: &Input, table: &str) -> Result<Option<Definition>, Failure> {
     let mut scanner = Scanner::open(input)?;
-    let text = scanner.value()?.unwrap_or_default();
-    let Ok(object) = json::members(&text) else { return Ok(None) };
+    scanner.buffer_value()?;
+    let Some((text, _)) = JsonText::first_of(scanner.rest()) else { return Ok(None) };
+    let Ok(object) = text.root().object() else { return Ok(None) };
     let found = documents::table(&object, table);
     Ok(found
         .map_err(|message| input.invalid(scanner.line(), message))?
@@ -64,7 +69,8 @@ pub(super) fn read(
     sink: &mut Sink<'_>,
 ) -> Result<Vec<String>, Failure> {
     let (scanner, key) = (Scanner::open(input)?, &*schema.partition.name);
-    let mut reader = Reader { input, scanner, table, key, sink, has_next_page: false };
+    let items = Items { input, table, key, sink };
+    let mut reader = Reader { input, scanner, items, has_next_page: false };
     while let Some(byte) = reader.scanner.peek()? {
         match byte {
             b'[' => _ = reader.array()?,
@@ -76,18 +82,16 @@ pub(super) fn read(
     Ok(reader.has_next_page.then(|| note.to_owned()).into_iter().collect())
 }
 
-fn is_page(object: &Members<'_>) -> bool {
-    object.get("Items").is_some_and(|items| items.get().starts_with('['))
-        && object.keys().all(|name| name == "Items" || PAGE_MEMBERS.contains(&&**name))
+fn is_page(object: &JsonObject<'_>) -> bool {
+    object.get("Items").is_some_and(JsonValue::is_array)
+        && object.iter().all(|(name, _)| name == "Items" || PAGE_MEMBERS.contains(&name))
 }
 
+/// Walks through the arrays and pages of a file, which can be larger than memory.
 struct Reader<'a, 's> {
     input: &'a Input,
     scanner: Scanner,
-    table: &'a str,
-    /// The partition key's name.
-    key: &'a str,
-    sink: &'a mut Sink<'s>,
+    items: Items<'a, 's>,
     has_next_page: bool,
 }
 
@@ -110,40 +114,24 @@ impl Reader<'_, '_> {
         if self.scanner.peek()? != Some(b'{') {
             return Err(self.unexpected("an item, such as {\"id\":\"a\"}")?);
         }
-        // Only a page can be longer than the limit.
-        let Some(text) = self.scanner.value()? else { return self.page() };
-        let object = json::members(&text).map_err(|error| self.syntax(&text, &error))?;
+        let (text, length) = match JsonText::first_of(self.scanner.rest()) {
+            Some(found) => found,
+            // The object is invalid, or goes on beyond the buffer. Only a page can be longer than the limit.
+            None => {
+                let Some(length) = self.scanner.buffer_value()? else { return self.page() };
+                let text = &self.scanner.rest()[..length];
+                JsonText::first_of(text).ok_or_else(|| self.malformed(text))?
+            }
+        };
+        let object =
+            text.root().object().map_err(|cause| self.invalid(format!("invalid JSON: {cause}")))?;
         // First, because the key can be called Items or Count.
         if is_page(&object) {
             return self.page();
         }
-        if let Some(form) = Form::of(&object, self.key) {
-            self.item(form, object)?;
-        } else if let Some(item) = object.get("Item").filter(|item| item.get().starts_with('{')) {
-            self.wrapped_item(item, object.len() > 1)?;
-        } else {
-            return self.document(&text, &object);
-        }
-        self.scanner.consume(text.len());
+        self.items.object(&object, self.scanner.rest(), self.scanner.lines())?;
+        self.scanner.consume(length);
         Ok(())
-    }
-
-    fn item(&mut self, form: Form, item: Members<'_>) -> Result<(), Failure> {
-        let item = json::read(form, item).map_err(|message| self.invalid(message))?;
-        (self.sink)(self.scanner.line(), item)
-    }
-
-    /// A plain object with more members than `Item` is an item that lacks its key, not a wrapper.
-    fn wrapped_item(&mut self, item: &RawValue, has_siblings: bool) -> Result<(), Failure> {
-        let item =
-            json::members(item.get()).map_err(|error| self.invalid(without_position(error)))?;
-        match Form::of(&item, self.key) {
-            Some(Form::Plain) if has_siblings => {
-                Err(self.invalid(format!("the key attribute {} is inside Item", self.key)))
-            }
-            Some(form) => self.item(form, item),
-            None => Err(self.without_key(&item)),
-        }
     }
 
     fn page(&mut self) -> Result<(), Failure> {
@@ -178,25 +166,12 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn document(&mut self, text: &str, object: &Members<'_>) -> Result<(), Failure> {
-        let table = documents::table(object, self.table).map_err(|it| self.invalid(it))?;
-        let mut items = table.ok_or_else(|| self.without_key(object))?.items;
-        let offset = |item: &RawValue| item.get().as_ptr().addr() - text.as_ptr().addr();
-        items.sort_by_key(|item| offset(item));
-        let mut consumed = 0;
-        for item in items {
-            self.scanner.consume(offset(item) - consumed);
-            consumed = offset(item);
-            self.wrapped_item(item, false)?;
-        }
-        self.scanner.consume(text.len() - consumed);
-        Ok(())
-    }
-
-    fn parse<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, Failure> {
-        let text = self.scanner.value()?.ok_or_else(|| self.too_long(self.scanner.line()))?;
-        let value = serde_json::from_str(&text).map_err(|error| self.syntax(&text, &error))?;
-        self.scanner.consume(text.len());
+    fn parse<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
+        let length =
+            self.scanner.buffer_value()?.ok_or_else(|| self.too_long(self.scanner.line()))?;
+        let text = &self.scanner.rest()[..length];
+        let value = serde_json::from_str(text).map_err(|error| self.syntax(text, &error))?;
+        self.scanner.consume(length);
         Ok(value)
     }
 
@@ -209,6 +184,14 @@ impl Reader<'_, '_> {
             Some(_) => self.invalid(format!("expected {expected}")),
             None => self.invalid(format!("the file is truncated: expected {expected}")),
         })
+    }
+
+    /// The failure for a text that [`JsonText`] rejects. `serde_json` finds the cause and the position.
+    fn malformed(&self, text: &str) -> Failure {
+        match serde_json::from_str::<BTreeMap<String, IgnoredAny>>(text) {
+            Err(error) => self.syntax(text, &error),
+            Ok(_) => self.invalid("invalid JSON".to_owned()),
+        }
     }
 
     /// A missing bracket shows only on a later line, so both lines are named.
@@ -225,13 +208,6 @@ impl Reader<'_, '_> {
         })
     }
 
-    fn without_key(&self, item: &Members<'_>) -> Failure {
-        self.invalid(match item.contains_key(self.key) {
-            true => format!("invalid key: {} is not a text, number or binary", self.key),
-            false => missing_key(KeyPart::Partition, self.key, item.keys()),
-        })
-    }
-
     fn too_long(&self, line: u64) -> Failure {
         let mebibytes = RECORD_BYTES_MAX >> 20;
         self.input
@@ -240,5 +216,83 @@ impl Reader<'_, '_> {
 
     fn invalid(&self, message: String) -> Failure {
         self.input.invalid(self.scanner.line(), message)
+    }
+}
+
+/// Converts the items in an object that is completely in memory.
+struct Items<'a, 's> {
+    input: &'a Input,
+    table: &'a str,
+    /// The partition key's name.
+    key: &'a str,
+    sink: &'a mut Sink<'s>,
+}
+
+impl Items<'_, '_> {
+    /// `text` begins with the object, at the position `lines`.
+    fn object(&mut self, object: &JsonObject<'_>, text: &str, lines: Lines) -> Result<(), Failure> {
+        if let Some(syntax) = object.syntax(self.key) {
+            self.item(object, syntax, lines.current)
+        } else if let Some(item) = object.get("Item").filter(|item| item.is_object()) {
+            self.wrapped_item(item, object.iter().len() > 1, lines.current)
+        } else {
+            self.document(object, text, lines)
+        }
+    }
+
+    fn item(
+        &mut self,
+        item: &JsonObject<'_>,
+        syntax: ItemSyntax,
+        line: u64,
+    ) -> Result<(), Failure> {
+        let item = item.to_item_bytes(syntax).map_err(|cause| self.input.invalid(line, cause))?;
+        (self.sink)(line, ItemRef::trusted(&item))
+    }
+
+    /// A plain object with more members than `Item` is an item that lacks its key, not a wrapper.
+    fn wrapped_item(
+        &mut self,
+        item: JsonValue<'_>,
+        has_siblings: bool,
+        line: u64,
+    ) -> Result<(), Failure> {
+        let item = item.object().map_err(|cause| self.input.invalid(line, cause))?;
+        match item.syntax(self.key) {
+            Some(ItemSyntax::Plain) if has_siblings => Err(self
+                .input
+                .invalid(line, format!("the key attribute {} is inside Item", self.key))),
+            Some(syntax) => self.item(&item, syntax, line),
+            None => Err(self.without_key(&item, line)),
+        }
+    }
+
+    fn document(
+        &mut self,
+        object: &JsonObject<'_>,
+        text: &str,
+        mut lines: Lines,
+    ) -> Result<(), Failure> {
+        let table = documents::table(object, self.table)
+            .map_err(|cause| self.input.invalid(lines.current, cause))?;
+        let mut items = table.ok_or_else(|| self.without_key(object, lines.current))?.items;
+        items.sort_by_key(|item| item.get().as_ptr());
+        let mut counted = 0;
+        for item in items {
+            let offset = item.get().as_ptr().addr() - text.as_ptr().addr();
+            (lines, counted) = (lines.after(&text[counted..offset]), offset);
+            let item = JsonText::new(item.get())
+                .map_err(|cause| self.input.invalid(lines.current, cause))?;
+            self.wrapped_item(item.root(), false, lines.current)?;
+        }
+        Ok(())
+    }
+
+    fn without_key(&self, item: &JsonObject<'_>, line: u64) -> Failure {
+        let cause = match item.get(self.key) {
+            Some(_) => format!("invalid key: {} is not a text, number or binary", self.key),
+            None => missing_key(KeyPart::Partition, self.key, item.iter().map(|(name, _)| name)),
+        };
+        self.input.invalid(line, cause)
     }
 }

@@ -1,4 +1,4 @@
-//! Cuts a stream of JSON into values, and counts its lines. `serde_json` then parses each value.
+//! Buffers a stream of JSON, finds the ends of its values, and counts its lines.
 
 use forebay_server::exit::Failure;
 use forebay_services::formats::text::{Lines, Text};
@@ -23,6 +23,10 @@ impl Scanner {
         self.lines.current
     }
 
+    pub(super) fn lines(&self) -> Lines {
+        self.lines
+    }
+
     /// Skips white space, and returns the next byte without consuming it.
     pub(super) fn peek(&mut self) -> Result<Option<u8>, Failure> {
         // Concatenated files have byte-order marks in the middle; DOS ended files with Ctrl-Z.
@@ -43,9 +47,9 @@ impl Scanner {
         Ok(is_next)
     }
 
-    /// The next value, not consumed; None if it is too long to be an item. Only brackets and quotes are examined,
-    /// so the text may be invalid or incomplete.
-    pub(super) fn value(&mut self) -> Result<Option<String>, Failure> {
+    /// Buffers the next value, and returns its length; None if it is too long to be an item. Only brackets and quotes
+    /// are examined, so the text may be invalid or incomplete.
+    pub(super) fn buffer_value(&mut self) -> Result<Option<usize>, Failure> {
         self.peek()?;
         let (mut length, mut depth) = (0, 0usize);
         let (mut is_in_string, mut is_escaped) = (false, false);
@@ -73,7 +77,7 @@ impl Scanner {
                 break;
             }
         }
-        Ok(Some(self.rest()[..length].to_owned()))
+        Ok(Some(length))
     }
 
     pub(super) fn consume(&mut self, bytes: usize) {
@@ -81,7 +85,8 @@ impl Scanner {
         self.consumed += bytes;
     }
 
-    fn rest(&self) -> &str {
+    /// The buffered text that is not consumed.
+    pub(super) fn rest(&self) -> &str {
         &self.buffer[self.consumed..]
     }
 

@@ -133,6 +133,19 @@ fn a_document_or_gzip_file_that_is_cut_anywhere_is_rejected() {
 }
 
 #[test]
+fn items_and_errors_beyond_the_first_buffer_keep_their_values_and_lines() {
+    let item = |it: usize| Item::new().with("id", it.to_string()).with("s", "é".repeat(it * 1_500));
+    let line =
+        |it: usize| format!("{{\"id\":\"{it}\",\r\n\"s\":\"{}\"}}\r\n", "é".repeat(it * 1_500));
+    let file = String::from_iter((0..30).map(line));
+    assert!(import(&file, "").unwrap().items == Vec::from_iter((0..30).map(item)));
+    let broken = file.clone() + &line(50).replace("\"}", "\",}");
+    assert_rejected(import(broken, ""), "line 61: invalid JSON: trailing comma on line 62");
+    let twice = format!("{file}{{\"Item\":{},\"Item\":{}}}", PLAIN[0], PLAIN[1]);
+    assert_rejected(import(twice, ""), "line 61: invalid JSON: the name Item appears twice");
+}
+
+#[test]
 fn a_partial_scan_is_pointed_out() {
     let file = format!(r#"{{"Items":[{}],"Count":9,"NextToken":"x"}}"#, TYPED[0]);
     assert!(import(file, "").unwrap().notes.contains("only part of a scan"));
@@ -145,7 +158,7 @@ fn scan_output_longer_than_the_buffer_is_streamed() {
     let mut temporary = tempfile::NamedTempFile::new().unwrap();
     temporary.write_all(file.as_bytes()).unwrap();
     let source = Source::open(temporary.path(), "shop", None, &ReadOptions::default()).unwrap();
-    assert_eq!(source.check(&by_id(), false, None).unwrap().items, 2);
+    assert_eq!(source.check(&by_id(), false, None, &[]).unwrap().spool.items(), 2);
 }
 
 #[test]

@@ -16,13 +16,14 @@ use flate2::write::GzEncoder;
 use forebay_core::admission::Capacity;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::table::{KeySchema, KeyType, TableSettings};
+use forebay_dynamodb::{ItemSyntax, JsonText};
 use forebay_server::exit::Failure;
 
 use super::csv::ReadOptions;
 use super::definition::Definition;
 use super::folder::{DataWriter, Folder, Unfinished};
 use super::source::Source;
-use crate::cli::data::json::{Form, members, read};
+use crate::cli::data::json::{Form, write};
 
 /// The options of `import` that affect reading.
 #[derive(Parser)]
@@ -47,14 +48,14 @@ fn import_path(path: &Path, schema: &KeySchema, options: &str) -> Result<Importe
     let options = Options::parse_from(["import"].into_iter().chain(options.split_whitespace()));
     let encoding = options.encoding.and_then(|name| Encoding::for_label(name.as_bytes()));
     let source = Source::open(path, "shop", encoding, &options.csv)?;
-    let checked = source.check(schema, options.keep_last, None)?;
+    let checked = source.check(schema, options.keep_last, None, &[])?;
     let mut items = Vec::new();
-    let stored = source.read(schema, &mut |_, _, item| {
-        items.push(item);
+    let stored = checked.spool.read(&mut |_, item| {
+        items.push(ItemRef::validate_new(item.bytes()).unwrap().into());
         Ok(())
     });
     stored.expect("a checked source is valid");
-    assert_eq!(checked.items, items.len() as u64);
+    assert_eq!(checked.spool.items(), items.len() as u64);
     Ok(Imported { items, replaced: checked.replaced, notes: checked.notes.join("\n") })
 }
 
@@ -80,8 +81,10 @@ fn by_id() -> KeySchema {
 /// Items from lines of plain or DynamoDB JSON.
 fn items(lines: &[&str]) -> Vec<Item> {
     let item = |line: &&str| {
-        let members = members(line).unwrap();
-        read(Form::of(&members, "id").unwrap_or(Form::Plain), members).unwrap()
+        let text = JsonText::new(line).unwrap();
+        let object = text.root().object().unwrap();
+        let bytes = object.to_item_bytes(object.syntax("id").unwrap_or(ItemSyntax::Plain));
+        ItemRef::trusted(&bytes.unwrap()).into()
     };
     lines.iter().map(item).collect()
 }

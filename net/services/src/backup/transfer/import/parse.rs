@@ -9,16 +9,15 @@ use forebay_core::derived::index::check_item;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::plural::counted;
-use forebay_core::table::TableRecord;
+use forebay_core::table::{KeyType, TableRecord};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
-use forebay_dynamodb::item_from_json;
 use forebay_dynamodb::transfer::{Outcome, TransferRequest};
+use forebay_dynamodb::{ItemSyntax, JsonText};
 use serde::Deserialize;
-use serde_json::value::{RawValue, to_raw_value};
-use serde_json::{Value, json};
 
 use crate::backup::Result;
 use crate::backup::transfer::Progress;
+use crate::formats::cells::{self, Cell, RowEncoder};
 use crate::formats::rows::{Row, Rows, SEPARATORS};
 use crate::formats::text::{Text, invalid};
 use crate::formats::{RECORD_BYTES_MAX, ion, without_position};
@@ -28,7 +27,7 @@ const ERROR_BYTES_MAX: usize = 600;
 const PROGRESS_ITEMS: u64 = 256;
 
 /// An encoded item, or why there is none.
-type Parsed = std::result::Result<Vec<u8>, String>;
+type Parsed<T = Vec<u8>> = std::result::Result<T, String>;
 /// Takes an encoded key and its item.
 type Sink<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
 
@@ -85,9 +84,7 @@ impl Parser {
     fn read_ion(&mut self, text: Text, sink: &mut Sink<'_>) -> Result<()> {
         let mut records = ion::Records::new(text);
         while let Some((line, record)) = records.next_record()? {
-            let item = ion::item(record)
-                .and_then(|it| it.to_bytes().map_err(|why| format!("invalid item: {why}")));
-            self.add((line, record.len()), item, sink)?;
+            self.add((line, record.len()), ion::item_bytes(record), sink)?;
         }
         Ok(())
     }
@@ -111,19 +108,19 @@ impl Parser {
             return Err(invalid(&self.object, header.line, "the header repeats a name"));
         }
         // Only the keys of the table and its indexes are not text.
-        let columns = Vec::from_iter(names.iter().map(|name| {
+        let types = Vec::from_iter(names.iter().map(|name| {
             let mut keys = record
                 .schema
                 .keys()
                 .chain(settings.features.indexes.iter().flat_map(|it| it.schema.keys()));
-            (
-                name.as_str(),
-                keys.find(|key| key.name == *name).map_or("S", |key| key.key_type.name()),
-            )
+            keys.find(|key| key.name == *name).map_or(KeyType::S, |key| key.key_type)
         }));
-        while let Some(row) = rows.next_row()? {
+        let mut encoder = RowEncoder::new(names.iter().map(String::as_str).enumerate());
+        let mut row = Row::default();
+        while rows.read_row(&mut row)? {
             let place = (row.line, row.cells.iter().map(|cell| cell.len() + 1).sum());
-            self.add(place, advice.clone().map_or_else(|| csv_item(row, &columns), Err), sink)?;
+            let item = advice.clone().map_or_else(|| csv_item(&row, &types, &mut encoder), Err);
+            self.add(place, item, sink)?;
         }
         Ok(())
     }
@@ -131,12 +128,13 @@ impl Parser {
     fn add(
         &mut self,
         (line, bytes): (u64, usize),
-        item: Parsed,
+        item: Parsed<impl AsRef<[u8]>>,
         sink: &mut Sink<'_>,
     ) -> Result<()> {
         let (TableRecord { schema, hash_seed, .. }, mut key) = (&self.table.record, KeyBuf::new());
         let checked = item.and_then(|item| {
-            let valid = ItemRef::validate_new(&item).map_err(|it| format!("invalid item: {it}"))?;
+            let valid =
+                ItemRef::validate_new(item.as_ref()).map_err(|it| format!("invalid item: {it}"))?;
             schema
                 .extract_from_item(hash_seed, valid, &mut key)
                 .map_err(|it| format!("invalid key: {it}"))?;
@@ -155,7 +153,7 @@ impl Parser {
             self.progress.send_replace(Outcome { failure: None, ..self.outcome });
         }
         match checked {
-            Ok(item) => sink(key.as_bytes(), &item)?,
+            Ok(item) => sink(key.as_bytes(), item.as_ref())?,
             Err(why) => self.count_error(invalid(&self.object, line, why)),
         }
         Ok(())
@@ -193,38 +191,44 @@ fn lacks(header: &[String], key: &str) -> Option<String> {
 }
 
 fn json_item(line: &str) -> Parsed {
-    #[derive(Deserialize)]
-    struct Line<'a> {
-        #[serde(borrow, rename = "Item")]
-        item: &'a RawValue,
-    }
-    item_from_json(serde_json::from_str::<Line<'_>>(line).map_err(without_position)?.item)
+    let text = JsonText::new(line).map_err(without_position)?;
+    let item =
+        text.root().object()?.get("Item").ok_or("a line must be written as {\"Item\":{…}}")?;
+    item.object()?.to_item_bytes(ItemSyntax::DynamoDb)
 }
 
-/// `columns` has names and types. An empty cell is an absent attribute.
-fn csv_item(row: Row, columns: &[(&str, &str)]) -> Parsed {
-    row.error.map_or(Ok(()), Err)?;
-    if row.cells.len() != columns.len() {
+/// `types` has each column's type. An empty cell is an absent attribute.
+fn csv_item<'e>(row: &Row, types: &[KeyType], encoder: &'e mut RowEncoder) -> Parsed<&'e [u8]> {
+    row.error.clone().map_or(Ok(()), Err)?;
+    if row.cells.len() != types.len() {
         return Err(format!(
             "the row has {}, but the header has {}",
             counted(row.cells.len(), "cell"),
-            columns.len()
+            types.len()
         ));
     }
-    let cells = columns.iter().zip(row.cells).filter(|(_, cell)| !cell.is_empty());
-    let item: Value = cells.map(|(&(name, kind), cell)| (name, json!({ kind: cell }))).collect();
-    item_from_json(&to_raw_value(&item).expect("plain data serializes"))
+    let item = encoder.encode(&row.cells, |column, text| {
+        Ok(Some(match types[column] {
+            _ if text.is_empty() => return Ok(None),
+            KeyType::S => Cell::text(text),
+            KeyType::N => Cell::Number(cells::number(text)?),
+            KeyType::B => Cell::Binary(cells::bytes(text)?),
+        }))
+    });
+    item.map(|item| item.bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use forebay_core::ids::TableId;
-    use forebay_core::table::{KeySchema, KeyType, TableStatus};
+    use forebay_core::item::Item;
+    use forebay_core::table::{KeySchema, TableStatus};
+    use serde_json::json;
 
     use super::*;
 
-    #[test]
-    fn a_csv_file_in_another_dialect_gets_advice_that_import_table_can_follow() {
+    /// The items that a table with the key `id:S` gets from a file, and the outcome.
+    fn parse(format: &str, file: &'static [u8]) -> (Vec<Item>, Outcome) {
         let record = TableRecord {
             id: TableId(1),
             name: "orders".to_owned(),
@@ -237,7 +241,38 @@ mod tests {
         };
         let table = Definition { record, settings: Default::default() };
         let request =
-            TransferRequest { parameters: json!({ "InputFormat": "CSV" }), ..Default::default() };
+            TransferRequest { parameters: json!({ "InputFormat": format }), ..Default::default() };
+        let (mut parser, mut items) =
+            (Parser::new(table, request, Progress::default()), Vec::new());
+        let text = Text::new("a".to_owned(), Box::new(file), None).unwrap();
+        let read = parser.read(text, &mut |_, item| {
+            items.push(ItemRef::trusted(item).into());
+            Ok(())
+        });
+        read.map(|()| (items, parser.outcome)).unwrap()
+    }
+
+    #[test]
+    fn an_invalid_line_is_counted_and_the_next_one_is_read() {
+        let json = br#"{"Item":{"id":{"S":"a"},"n":{"N":"x"}}}
+            {"Item":{"id":{"S":"a"}
+            {"id":{"S":"a"}}
+            {"Item":{"id":{"s":"a"}}}
+            {"Item":{"id":{"S":"b"},"c":{"S":"1"}}}"#;
+        let csv = b"id,d,c\na,1\n,1,1\na,1,2,3\n\"a\"a,1,1\nb,,1\n";
+        for (format, file, first) in [
+            ("DYNAMODB_JSON", &json[..], "a, line 1: n: invalid DynamoDB JSON"),
+            ("CSV", csv, "a, line 2: the row has 2 cells"),
+        ] {
+            let (items, outcome) = parse(format, file);
+            assert_eq!(items, [Item::new().with("id", "b").with("c", "1")]);
+            assert_eq!((outcome.read_items, outcome.errors), (5, 4));
+            assert!(outcome.failure.unwrap().1.contains(first), "{format}");
+        }
+    }
+
+    #[test]
+    fn a_csv_file_in_another_dialect_gets_advice_that_import_table_can_follow() {
         for (file, advice) in [
             (&b"id;n\n1;2,5"[..], "Delimiter to ';'"),
             (b"\"id\";\"n\"\n1;2", "Delimiter to ';'"),
@@ -246,13 +281,7 @@ mod tests {
             (b"1,2\n3,4", "HeaderList"),
             (b"id,n\n1,caf\xe9\n", "save the file as UTF-8"),
         ] {
-            let mut parser = Parser::new(table.clone(), request.clone(), Progress::default());
-            parser
-                .read(Text::new("a.csv".to_owned(), Box::new(file), None).unwrap(), &mut |_, _| {
-                    Ok(())
-                })
-                .unwrap();
-            let (_, message) = parser.outcome.failure.unwrap();
+            let (_, message) = parse("CSV", file).1.failure.unwrap();
             assert!(message.ends_with(advice), "{message}");
         }
     }
