@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use encoding_rs::Encoding;
 use forebay_core::derived::index::check_item;
-use forebay_core::item::{Item, ItemRef};
+use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::plural::counted;
 use forebay_core::table::{Index, KeySchema};
@@ -173,15 +173,6 @@ impl Source {
             }
             _ => Ok(Checked { spool, replaced: duplicates.count, expired, notes }),
         }
-    }
-
-    /// Passes every item in its owned form.
-    pub(super) fn read(
-        &self,
-        schema: &KeySchema,
-        visit: &mut impl FnMut(Position, &[u8], Item) -> Result<(), Failure>,
-    ) -> Result<Vec<String>, Failure> {
-        self.convert(schema, &mut |position, key, item| visit(position, key, item.into()))
     }
 
     /// Passes every item to the visitor, and returns notes for the user.

@@ -14,13 +14,12 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use forebay_core::item::{Container, ContainerWriter, Number, Value, ValueRef};
+use forebay_core::item::{Container, ContainerWriter, Number, ValueRef};
 use forebay_dynamodb::{ItemSyntax, JsonText};
 use forebay_services::formats::cells::{self, Cell};
 use forebay_services::formats::without_position;
 
 use super::ReadOptions;
-use crate::cli::data::json::{self, Form};
 
 /// Digits after a plus sign from which a cell is taken for a telephone number.
 const PHONE_DIGITS_MIN: usize = 6;
