@@ -13,7 +13,7 @@ use crate::backup::{Backup, BackupFilter};
 use crate::error::Error;
 use crate::findings::{Finding, Mismatch};
 use crate::folders::TableFolder;
-use crate::format::Heartbeats;
+use crate::format::{Heartbeats, Needs};
 use crate::index::Index;
 use crate::layout::{Folder, Name, TableKey};
 use crate::objects::ObjectError;
@@ -224,7 +224,11 @@ impl Reference<'_> {
         }
         if self.timeline.mismatches().is_empty() {
             let path = table.path(Folder::Snapshots, snapshot.name);
-            let store = archive.store.needing_ranges(snapshot.has_ranges);
+            let store = archive.store.needing(if snapshot.has_ranges {
+                Needs::Ranges
+            } else {
+                Needs::Nothing
+            });
             return store.put_shared(&path, &snapshot).await;
         }
         // No result of a task may outlive its chunks.

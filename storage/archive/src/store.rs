@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::format::{FormatError, Keys, json};
+use crate::format::{FormatError, Keys, Needs, json};
 use crate::layout::Name;
 use crate::objects::retries::Retries;
 use crate::objects::{DELETIONS_MAX, Entry, ObjectError, Objects, PAGE_ENTRIES};
@@ -66,8 +66,8 @@ pub struct CheckedStore {
     pub(crate) read_bytes: Rc<Cell<u64>>,
     pub(crate) guard: Option<Rc<dyn Guard>>,
     pub(crate) keys: Rc<Keys>,
-    /// Whether objects are written in a format that releases before cluster version 15 reject.
-    needs_ranges: bool,
+    /// What the readers of the objects that it writes must know.
+    needs: Needs,
 }
 
 impl CheckedStore {
@@ -81,12 +81,12 @@ impl CheckedStore {
             read_bytes,
             guard,
             keys,
-            needs_ranges: false,
+            needs: Needs::Nothing,
         }
     }
 
-    pub(crate) fn needing_ranges(&self, needs_ranges: bool) -> CheckedStore {
-        CheckedStore { needs_ranges, ..self.clone() }
+    pub(crate) fn needing(&self, needs: Needs) -> CheckedStore {
+        CheckedStore { needs, ..self.clone() }
     }
 
     /// Bytes that this handle and its clones have downloaded, to show progress.
@@ -142,7 +142,7 @@ impl CheckedStore {
         self.admit(path).await?;
         let object = self
             .keys
-            .seal_as(path, body, self.needs_ranges)
+            .seal_as(path, body, self.needs)
             .map_err(|source| Error::Key { path: path.to_owned(), source })?;
         self.request(path, || self.objects.put(path, object.clone())).await?;
         Ok(object.len() as u64)

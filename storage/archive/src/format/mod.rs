@@ -4,11 +4,11 @@
 //! |---|---|---|---|
 //! | 0 | 4 | magic | `FBAR` |
 //! | 4 | 8 | checksum | XXH3-64 of everything after it |
-//! | 12 | 2 | version | 1, or 2 if the body is encrypted (since cluster version 13). 3 and 4 are the same, for objects that releases before cluster version 15 must not use |
+//! | 12 | 2 | version | 1, or 2 if the body is encrypted (since cluster version 13). 3 and 4 are the same, for objects that releases before cluster version 15 must not use; 5 and 6 likewise for cluster version 18 |
 //! | 14 | 2 | n | bytes of the path |
 //! | 16 | 4 | body bytes | before compression |
 //! | 20 | n | path | the object's own, which names its cluster, table and kind |
-//! | 20 + n | the rest | body | one LZ4 block; in versions 2 and 4, that block as an [encrypted message](forebay_core::keyring) whose context is the bytes from 12 to 20 + n |
+//! | 20 + n | the rest | body | one LZ4 block; in the even versions, that block as an [encrypted message](forebay_core::keyring) whose context is the bytes from 12 to 20 + n |
 //!
 //! Integers are little-endian. The body of a segment is a list of [`Section`]s, and that of a chunk is a [`Batch`]. Apart
 //! from the sorted writes in a work folder, all other bodies are JSON, with keys and digests in hexadecimal.
@@ -27,11 +27,19 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: &[u8; 4] = b"FBAR";
 const VERSION: u16 = 1;
 const VERSION_ENCRYPTED: u16 = 2;
-/// What is added to either to lock out the releases that know no ranges and pins.
-const RANGES_STEP: u16 = 2;
 const CHECKSUM_END: usize = 12;
 /// LZ4 cannot compress better, which bounds what a wrong length can allocate.
 const RATIO_MAX: usize = 255;
+
+/// What a reader must know to use an object. It is added to the version, so that an earlier release fails as too old,
+/// instead of misreading the object or recording it as corrupt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Needs {
+    Nothing = 0,
+    /// And pins.
+    Ranges = 2,
+    UnloggedBases = 4,
+}
 
 /// Why bytes are not the object that was asked for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,19 +107,19 @@ impl Keys {
     /// # Panics
     /// If the body has 4 GiB or more.
     pub fn seal(&self, path: &str, body: &[u8]) -> Result<Vec<u8>, KeyError> {
-        self.seal_as(path, body, false)
+        self.seal_as(path, body, Needs::Nothing)
     }
 
     pub(crate) fn seal_as(
         &self,
         path: &str,
         body: &[u8],
-        needs_ranges: bool,
+        needs: Needs,
     ) -> Result<Vec<u8>, KeyError> {
         self.check()?;
         let body_bytes = u32::try_from(body.len()).expect("a body is below 4 GiB");
         let version = if self.active.is_some() { VERSION_ENCRYPTED } else { VERSION };
-        let version = version + RANGES_STEP * u16::from(needs_ranges);
+        let version = version + needs as u16;
         let header = [
             &version.to_le_bytes()[..],
             &(path.len() as u16).to_le_bytes(),
@@ -137,7 +145,7 @@ impl Keys {
             return Err(FormatError::Checksum);
         }
         let version = take(&mut rest).map(u16::from_le_bytes).ok_or(FormatError::Malformed)?;
-        if !(VERSION..=VERSION_ENCRYPTED + RANGES_STEP).contains(&version) {
+        if !(VERSION..=VERSION_ENCRYPTED + Needs::UnloggedBases as u16).contains(&version) {
             return Err(FormatError::Version(version));
         }
         let (own_path, body_bytes) = take_header(&mut rest).ok_or(FormatError::Malformed)?;
@@ -145,7 +153,7 @@ impl Keys {
             return Err(FormatError::Misplaced(own_path.escape_ascii().to_string()));
         }
         let decrypted;
-        if version == VERSION_ENCRYPTED || version == VERSION_ENCRYPTED + RANGES_STEP {
+        if version.is_multiple_of(VERSION_ENCRYPTED) {
             let header = &object[CHECKSUM_END..object.len() - rest.len()];
             decrypted = self.keyring.decrypt(header, rest).map_err(|error| match error {
                 CipherError::NoKey(id) => FormatError::Key(KeyError::Missing(id)),

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::{RunId, Section, json};
+use crate::format::{Needs, RunId, Section, json};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::run::{GapCause, Run};
 use crate::snapshot::Snapshot;
@@ -80,16 +80,31 @@ impl Archive {
         Ok(())
     }
 
-    /// Every reader of a table begins with its index. So this keeps earlier releases from reading ranges, and from
-    /// deleting what is pinned.
+    /// A handle for the segments and outlines that hold or complete an unlogged base. Earlier releases reject what it
+    /// writes.
+    #[must_use]
+    pub fn for_unlogged_bases(&self) -> Archive {
+        Archive { store: self.store.needing(Needs::UnloggedBases), ..self.clone() }
+    }
+
+    /// Every reader of a table begins with its index. So this keeps earlier releases from reading ranges or unlogged
+    /// bases, and from deleting what is pinned.
     pub(crate) async fn put_index(&self, table: TableKey, index: &Index) -> Result<(), Error> {
-        let needs_ranges = index.snapshots.iter().any(|it| it.has_ranges)
-            || self.table_folder(table).is_pinned().await?;
+        let is_unlogged = |run: &Run| run.id.is_unlogged_base() || run.unlogged_base_end.is_some();
+        let needs = if index.runs.iter().any(is_unlogged) {
+            Needs::UnloggedBases
+        } else if index.snapshots.iter().any(|it| it.has_ranges)
+            || self.table_folder(table).is_pinned().await?
+        {
+            Needs::Ranges
+        } else {
+            Needs::Nothing
+        };
         let folder = table.folder(Folder::Indexes);
-        self.store.needing_ranges(needs_ranges).put_version(&folder, index).await?;
-        if !needs_ranges && self.table_folder(table).is_pinned().await? {
+        self.store.needing(needs).put_version(&folder, index).await?;
+        if needs == Needs::Nothing && self.table_folder(table).is_pinned().await? {
             // It may have replaced the index of a new pin.
-            self.store.needing_ranges(true).put_version(&folder, index).await?;
+            self.store.needing(Needs::Ranges).put_version(&folder, index).await?;
         }
         self.store.prune(&folder).await
     }

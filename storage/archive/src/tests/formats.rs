@@ -20,10 +20,10 @@ fn the_envelope_has_its_golden_bytes_and_detects_every_flip_and_cut() {
         assert_eq!(unseal("a/b", &object[..at]), Err(FormatError::Checksum));
     }
     let mut newer = object;
-    newer[12] = 5;
+    newer[12] = 7;
     let checksum = xxhash_rust::xxh3::xxh3_64(&newer[12..]);
     newer[4..12].copy_from_slice(&checksum.to_le_bytes());
-    assert_eq!(unseal("a/b", &newer), Err(FormatError::Version(5)));
+    assert_eq!(unseal("a/b", &newer), Err(FormatError::Version(7)));
 }
 
 #[test]

@@ -37,6 +37,8 @@ pub(super) struct Reading {
     pub(super) count: u64,
     /// When the earliest record that is no tick takes effect.
     changed_micros: Option<u64>,
+    /// One of the records completes an unlogged base.
+    has_stored_base: bool,
     failure: Option<Failure>,
     /// The next record has a key that cannot be the partition's. All replicas have that record, so no retry helps.
     is_poisoned: bool,
@@ -73,6 +75,7 @@ impl Reading {
             records: Vec::new(),
             count: 0,
             changed_micros: None,
+            has_stored_base: false,
             failure: None,
             is_poisoned: false,
         }
@@ -109,6 +112,8 @@ impl Reading {
                 return Err(invalid("has a key outside the partition"));
             }
         }
+        self.has_stored_base |=
+            control.as_ref().is_some_and(|it| matches!(it.event, Event::BaseStored(_)));
         let slot = record.slot().0;
         let (mut written_position, mut stable_slot, mut checkpoint) = (self.checked.as_ref())
             .map_or((0, slot, None), |it| (it.written_position, it.stable_slot, it.checkpoint));
@@ -280,7 +285,7 @@ impl Pump {
                 let runs = Vec::from_iter(readings.iter().filter_map(|it| it.checked.as_ref()));
                 self.note_fallen_clock(id, changed_micros, &body, &runs).await?;
             }
-            self.put_segment(id, name, &body).await
+            self.put_segment(id, name, &body, readings.iter().any(|it| it.has_stored_base)).await
         };
         let stored: Result<u64, Failure> = stored.await;
         self.with_table(id, |table| {
@@ -326,11 +331,14 @@ impl Pump {
         id: u64,
         name: Name,
         body: &[u8],
+        has_unlogged_base: bool,
     ) -> Result<u64, Failure> {
         let key = TableKey { cluster: self.cluster.id(), id };
+        let newer = has_unlogged_base.then(|| self.archive.for_unlogged_bases());
+        let archive = newer.as_ref().unwrap_or(&self.archive);
         // Without it, the index reads the segment.
-        let outline = self.archive.put_outline(key, name, body);
-        Ok(join(self.archive.store.put_verified(&key.segment(name), body), outline).await.0?)
+        let outline = archive.put_outline(key, name, body);
+        Ok(join(archive.store.put_verified(&key.segment(name), body), outline).await.0?)
     }
 
     /// Precedes every segment, because readers find a table by its definition.

@@ -63,7 +63,7 @@ impl Pump {
         self.refresh_definition(id.0).await?;
         let micros = self.archive.runtime().now_micros().max(last.time_micros);
         let stored_bytes =
-            match self.put_segment(id.0, self.name_segment(id.0, micros)?, &body).await {
+            match self.put_segment(id.0, self.name_segment(id.0, micros)?, &body, true).await {
                 Err(_) if planted::has(Bug::CompleteUnstoredBase) => 0,
                 stored => stored?,
             };

@@ -52,6 +52,23 @@ impl Setup {
 }
 
 #[test]
+fn what_an_earlier_release_would_take_for_corrupt_has_a_format_that_it_rejects() {
+    let setup = Setup::restored(1);
+    setup.run_sharing(async {
+        setup.write_until_restorable().await;
+        assert!(verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
+        let objects = setup.world.objects.contents().clone();
+        let is_rejected = |path: &String| objects[path][12] > 4;
+        assert!(setup.base_segments().iter().all(is_rejected));
+        assert!(is_rejected(setup.paths("/indexes/").last().unwrap()));
+        let others = setup.paths("/log/").len() - setup.base_segments().len();
+        let rejected = setup.paths("/log/").iter().filter(|it| is_rejected(it)).count();
+        // Of the others, only those that complete a base.
+        assert!((1..others).contains(&(rejected - setup.base_segments().len())));
+    });
+}
+
+#[test]
 fn a_restored_table_is_archived_amid_writes_without_logging_an_item() {
     let setup = Setup::restored(1);
     setup.run_sharing(async {
