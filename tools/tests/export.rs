@@ -67,6 +67,18 @@ impl Shop {
 }
 
 #[test]
+fn a_killed_export_does_not_resume_with_another_time() {
+    let Some(shop) = Shop::new() else { return };
+    let line = "export shop out.jsonl --file-bytes 1MiB";
+    shop.is_killed(line);
+    for time in ["1h ago", "latest"] {
+        let output = shop.command(line).args(["--time", time]).output().unwrap();
+        assert!(code(&output) == 2 && stderr(&output).contains("another table or time"), "{time}");
+    }
+    assert!(shop.does(&format!("{line} --time now")).contains("resuming"));
+}
+
+#[test]
 fn a_killed_export_to_a_file_resumes_with_each_item_once() {
     let Some(shop) = Shop::new() else { return };
     let exports = ["scan.jsonl --scan", "scan.csv --scan", "archive.json", "archive.csv"];

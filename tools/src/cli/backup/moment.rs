@@ -120,6 +120,17 @@ impl Moment {
             || archive.settings().is_some()
     }
 
+    /// Names the time or the backup as the options give it. It is empty for the present.
+    pub(crate) fn selection(&self) -> String {
+        match (self.time, &self.backup) {
+            (_, Some(backup)) => format!("backup {backup}"),
+            (None | Some(NOW), _) => String::new(),
+            (Some(Time::UnixMillis(millis)), _) => format!("{millis} ms"),
+            (Some(Time::Ago(ago)), _) => format!("{} ms ago", ago.as_millis()),
+            (Some(Time::Latest), _) => "latest".to_owned(),
+        }
+    }
+
     /// The time, unless it is the present, and the backup. None if other options select the state.
     pub(crate) fn of_own_cluster(&self) -> Option<(Option<u64>, Option<String>)> {
         let is_own = self.table_id.is_none()
@@ -250,7 +261,10 @@ impl Moment {
         };
         let is_same_state = match self.time {
             Some(Time::UnixMillis(millis)) => millis == source.time_micros / 1000,
-            Some(Time::Ago(_) | Time::Latest) => source.backup.is_none(),
+            Some(NOW | Time::Latest) => source.backup.is_none(),
+            Some(Time::Ago(ago)) => {
+                source.backup.is_none() && source.time_micros / 1000 <= unix_millis_before(ago)
+            }
             None => backup.is_none() || backup == source.backup,
         };
         Ok(source.name == table

@@ -199,11 +199,17 @@ async fn open_moment(
         None => {
             let found = moment.find(&access, &catalog, table).await?;
             let created_unix_millis = found.table.definition.record.created_unix_millis;
-            Unfinished::new(table, created_unix_millis, Some(found.source))
+            let state = Unfinished::new(table, created_unix_millis, Some(found.source));
+            Unfinished { selection: moment.selection(), ..state }
         }
     };
     let source = match &state.source {
-        Some(source) if moment.may_mean(&catalog, table, source).await? => source,
+        Some(source)
+            if state.selection == moment.selection()
+                && moment.may_mean(&catalog, table, source).await? =>
+        {
+            source
+        }
         _ => return Err(target.of_another_table()),
     };
     // The archive gets a changed definition only after a while.
@@ -238,7 +244,10 @@ async fn advise_scan(args: &Args, mut failure: Failure) -> Failure {
 /// Reads one moment of the table, or what is left of it, from the archive.
 async fn read_moment<'a>(args: &Args, target: &'a Target) -> Result<Read<'a>, Failure> {
     let (state, definition, replay) = match open_moment(args, target).await {
-        Err(failure) if !args.moment.is_given() => return Err(advise_scan(args, failure).await),
+        // A scan could not resume this export either.
+        Err(failure) if !args.moment.is_given() && target.unfinished()?.is_none() => {
+            return Err(advise_scan(args, failure).await);
+        }
         opened => opened?,
     };
     let span = [state.source.as_ref().expect("it is of a moment").time_micros; 2].map(time);

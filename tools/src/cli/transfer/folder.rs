@@ -39,6 +39,9 @@ pub(crate) struct Unfinished {
     /// The state in the archive that is exported, unless it is the live table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) source: Option<Source>,
+    /// How the options have selected `source`, because the meaning of a relative time moves on.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) selection: String,
     /// Takes the place of `files` in an export to one file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) written: Option<Written>,
@@ -54,6 +57,7 @@ impl Unfinished {
             resume: None,
             files: Vec::new(),
             source,
+            selection: String::new(),
             written: None,
         }
     }

@@ -23,7 +23,6 @@ use super::csv::ReadOptions;
 use super::definition::Definition;
 use super::folder::{DataWriter, Folder, Unfinished};
 use super::source::Source;
-use crate::cli::data::json::{Form, write};
 
 /// The options of `import` that affect reading.
 #[derive(Parser)]
