@@ -112,11 +112,14 @@ class Triggers(Case):
     def is_stream_empty(self):
         """Records expire by the cluster's time, which falls behind the test's when the machine stalls."""
         time.sleep(0.5)
+        return not self.stream_records()
+
+    def stream_records(self):
         streams, stream = boto3.client("dynamodbstreams", endpoint_url=self.dev.url), {"StreamArn": self.table.latest_stream_arn}
         self.addCleanup(streams.close)
         [shard] = streams.describe_stream(**stream)["StreamDescription"]["Shards"]
         start = streams.get_shard_iterator(**stream, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
-        return not streams.get_records(ShardIterator=start["ShardIterator"])["Records"]
+        return streams.get_records(ShardIterator=start["ShardIterator"])["Records"]
 
     def test_every_change_arrives_in_order_through_a_split_a_poison_record_and_a_kill(self):
         def write(*versions):
@@ -365,8 +368,10 @@ class Triggers(Case):
         eventually(lambda: self.function.seen == {"a": [0, 1]})
         other.terminate()
         other.wait(120)
-        forebay("tail", self.table.name, "--set-retention", "10s", "--node", self.dev.node).check_returncode()
         self.put("a", 2)
+        # Otherwise the stream could be empty because the record has yet to arrive.
+        eventually(lambda: len(self.stream_records()) == 3)
+        forebay("tail", self.table.name, "--set-retention", "10s", "--node", self.dev.node).check_returncode()
         eventually(self.is_stream_empty)
         frozen.send_signal(signal.SIGCONT)
         eventually(lambda: metric(frozen, "gaps_total") or 2 in self.function.seen["a"])
