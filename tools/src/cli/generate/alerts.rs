@@ -14,7 +14,7 @@ pub(crate) struct Alert {
     pub(crate) name: &'static str,
     /// Severity `critical`, which needs action now, or else `warning`.
     pub(crate) is_urgent: bool,
-    lasts: &'static str,
+    pub(crate) lasts: &'static str,
     when: &'static str,
     /// What is wrong, and what to do.
     pub(crate) words: &'static str,

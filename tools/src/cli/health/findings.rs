@@ -12,6 +12,8 @@ use crate::cli::generate::alerts;
 
 /// A drive with a smaller part free is low, as in the alert `ForebayDiskLow`.
 const FREE_PART_MIN: f64 = 0.1;
+/// A node that has just started fulfils some alerts for a moment, which is why those wait before they fire.
+const STARTING_SECONDS: f64 = 60.0;
 /// Lines of the partitions without a quorum, with their summary.
 const QUORUM_LINES_MAX: usize = 4;
 /// The alerts whose cause `/status`, `jobs` or `admin moves` gives in more detail.
@@ -79,9 +81,13 @@ pub(super) fn of(facts: &Facts) -> Vec<Finding> {
     let mut all = Vec::from_iter((0..facts.nodes.len()).filter_map(|at| fault(facts, at)));
     all.extend(links(&facts.nodes));
     if !facts.quorums.is_empty() {
-        let lines = Vec::from_iter(facts.quorums.lines().take(QUORUM_LINES_MAX));
+        let mut lines = Vec::from_iter(facts.quorums.lines());
+        if lines.len() > QUORUM_LINES_MAX {
+            lines.splice(QUORUM_LINES_MAX - 1.., ["  and more; `forebay admin routes` lists all"]);
+        }
         all.push(critical(Kind::Quorum, lines.join("\n")));
     }
+    all.extend(risk(&facts.nodes, !all.is_empty()));
     all.extend(facts.moves.warnings().into_iter().map(|text| warning(Kind::Redundancy, text)));
     for node in &facts.nodes {
         all.extend(reported_by(node));
@@ -134,7 +140,9 @@ fn fault(facts: &Facts, at: usize) -> Option<Finding> {
             return Some(warning(Kind::Node, format!("{name} is down for announced maintenance.")));
         }
         if views().any(|it| it.missed_millis == 0) {
-            let text = format!("{name} is up for other nodes, but not for this machine: {why}.");
+            let text = format!(
+                "{name} does not respond to this machine, but other nodes do not miss it yet: {why}."
+            );
             return Some(warning(Kind::Node, text));
         }
         format!("{name} is down, or cut off: {why}.")
@@ -185,6 +193,19 @@ fn links(nodes: &[Node]) -> Vec<Finding> {
     findings
 }
 
+/// One line for all groups at risk. It quotes a leader's first reason, unless an earlier finding explains them.
+fn risk(nodes: &[Node], is_explained: bool) -> Option<Finding> {
+    let reason = nodes.iter().find_map(|it| it.status["health"]["at_risk"].as_str())?;
+    let reason = match is_explained {
+        true => String::new(),
+        false => format!(" ({})", reason.split("; ").next()?),
+    };
+    let text = format!(
+        "Some groups have fewer than three current replicas{reason}. `forebay admin groups` shows their progress."
+    );
+    Some(warning(Kind::Redundancy, text))
+}
+
 /// What a node's `/status` reports beside its own fault.
 fn reported_by(node: &Node) -> Vec<Finding> {
     let (name, status, mut all) = (&node.name, &node.status, Vec::new());
@@ -206,9 +227,6 @@ fn reported_by(node: &Node) -> Vec<Finding> {
     for alarm in rows(&status["roles"]).flat_map(|role| rows(&role["alarms"])) {
         let message = text(&alarm["message"]);
         all.push(critical(Kind::Clients, format!("{message}. See `forebay availability`.")));
-    }
-    if let Some(risk) = status["health"]["at_risk"].as_str() {
-        all.push(warning(Kind::Redundancy, format!("On {name}, {risk}.")));
     }
     let clocks = rows(&status["clock_problems"]);
     all.extend(clocks.map(|it| warning(Kind::Clock, format!("{name}: {}.", text(it)))));
@@ -233,7 +251,11 @@ fn measured_by(node: &Node, unix_seconds: u64) -> Vec<Finding> {
     samples.for_each(|(name, value)| metrics.entry(name).or_default().push(value));
     let values = |name: &str| metrics.get(name).cloned().unwrap_or_default();
     let firing = alerts::firing(&values, unix_seconds);
-    let firing = firing.filter(|alert| !DETAILED_ELSEWHERE.contains(&alert.name));
+    let is_starting =
+        node.status["uptime_seconds"].as_f64().is_some_and(|it| it < STARTING_SECONDS);
+    let firing = firing.filter(|alert| {
+        !DETAILED_ELSEWHERE.contains(&alert.name) && (alert.lasts == "0m" || !is_starting)
+    });
     let mut all = Vec::from_iter(firing.map(|alert| {
         let with_severity = if alert.is_urgent { critical } else { warning };
         with_severity(Kind::Alert(alert.name), format!("{} {}", node.name, alert.words))

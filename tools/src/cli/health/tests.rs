@@ -57,7 +57,9 @@ fn dead_nodes_come_before_the_lost_quorum_and_do_not_crowd_it_out() {
     assert_eq!(lines[0], "CRITICAL  db4 is down, or cut off: Connection refused.");
     assert_eq!(lines[3].trim(), "and 2 more like these; --json lists all");
     assert_eq!(lines[4], "CRITICAL  There is no quorum for 9 partitions.");
-    assert_eq!(lines[8], "WARNING   On db0, 2 groups are at risk.");
+    assert!(lines[7].contains("and more"));
+    assert!(lines[8].starts_with("WARNING   Some groups have fewer than three current replicas. "));
+    assert_eq!(lines.len(), 9);
 }
 
 #[test]
@@ -68,7 +70,7 @@ fn a_node_in_maintenance_or_only_out_of_this_machines_reach_is_a_warning() {
     assert_eq!(lines(&facts)[0], "WARNING   db1 is down for announced maintenance.");
     facts.nodes[1].is_in_maintenance = false;
     facts.nodes[0].views[1] = HEARD;
-    assert!(lines(&facts)[0].starts_with("WARNING   db1 is up for other nodes"));
+    assert!(lines(&facts)[0].starts_with("WARNING   db1 does not respond to this machine"));
 }
 
 #[test]
@@ -86,7 +88,7 @@ fn a_hung_disk_is_named_by_its_node_or_else_by_its_peers() {
     ]);
     let lines = lines(&facts);
     assert_eq!(lines[0], "CRITICAL  db2 rejects all work: check /mnt/b.");
-    assert!(lines[1..].iter().all(|it| it.contains("at risk")), "{lines:?}");
+    assert!(lines[1..].iter().all(|it| it.contains("fewer than three")), "{lines:?}");
 }
 
 #[test]
@@ -126,6 +128,8 @@ fn metrics_raise_the_alerts_that_need_no_history_with_the_urgent_ones_first() {
     let kinds = Vec::from_iter(findings::of(&facts).iter().map(|it| json!(it.kind)));
     assert_eq!(kinds, ["ForebayIndexDiffers", "disk", "ForebayCertificateEnds"]);
     assert!(lines(&facts)[1].contains("db0 has a drive with 7 % free"));
+    facts.nodes[0].status["uptime_seconds"] = json!(2.0);
+    assert_eq!(findings::of(&facts).len(), 2, "only what needs no time to settle");
 }
 
 #[test]
