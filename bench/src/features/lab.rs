@@ -70,7 +70,8 @@ impl<'a> Lab<'a> {
         archived: bool,
     ) -> Result<Lab<'a>, BenchError> {
         let dir = OwnedDir::create(&place.data_dir, "features")?;
-        let mut place = place.with(["--no-pin", "--routers", "1"]);
+        // A timer's checkpoint would charge one row for the writes of others.
+        let mut place = place.with(["--no-pin", "--routers", "1", "--checkpoint-seconds", "3600"]);
         place.kept_data = Some(dir.path().join("data"));
         if !fleet::has_small_wal() {
             place = place.with(["--memory", "1536MiB"]);
