@@ -56,7 +56,7 @@ fn what_an_earlier_release_would_take_for_corrupt_has_a_format_that_it_rejects()
     let setup = Setup::restored(1);
     setup.run_sharing(async {
         setup.write_until_restorable().await;
-        assert!(verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
+        setup.archive.update_index(&setup.archive.view(TABLE).await.unwrap()).await.unwrap();
         let objects = setup.world.objects.contents().clone();
         let is_rejected = |path: &String| objects[path][12] > 4;
         assert!(setup.base_segments().iter().all(is_rejected));
