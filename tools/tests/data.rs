@@ -59,7 +59,7 @@ fn a_person_makes_a_table_and_works_with_its_items() {
     shell.says(&["tables"], "");
     assert!(stdout(&shell.run(&["tables", "create", "--help"])).contains("hyphens and periods"));
     shell.says(&["tables", "create", "visits", "--key", "user:S", "--sort", "day:N"], "");
-    shell.says(&["tables"], "visits\n");
+    shell.says(&["tables", "list"], "visits\n");
     let described = stdout(&shell.run(&["tables", "describe", "visits"]));
     assert!(
         described.contains("key         user:S\nsort key    day:N\nstatus      ACTIVE"),

@@ -45,6 +45,7 @@ mod operator_messages;
 mod output;
 mod package;
 mod portable;
+mod quota;
 mod readiness;
 mod reboot;
 mod recover;

@@ -156,6 +156,7 @@ fn labels(name: &str, sample: Option<&str>) -> String {
         "canary_retried" => Some("zone, endpoint"),
         "canary_probed_unix_seconds" => Some("zone"),
         "canary_application_requests" | "shard_table_requests" => Some("table, operation, outcome"),
+        name if name.starts_with("shard_table_") => Some("table, part"),
         "indexer_lag_milliseconds" | "indexer_backlog_bytes" => Some("table"),
         "indexer_delivered_changes" | "indexer_expired_items" => Some("table"),
         "indexer_region_certificate_ends_unix_seconds" => Some("region"),

@@ -297,7 +297,7 @@ fn a_failure_while_storing_deletes_only_a_table_that_the_import_created() {
     place.does(&["tables", "create", "existing", "--key", "id:S"]);
     fails("existing");
     fails("created");
-    assert_eq!(stdout(&place.run(&["tables"])), "existing\n");
+    assert_eq!(stdout(&place.run(&["tables", "list"])), "existing\n");
     assert!(place.items("existing").is_empty());
 }
 

@@ -221,7 +221,7 @@ pub(crate) fn exception(
             return Error {
                 cause,
                 retry_after_millis,
-                ..throttled(limit, &failure.detail, &table_arn())
+                ..throttled(limit, &failure.detail, message, &table_arn())
             };
         }
         ErrorCode::InvalidRequest
@@ -284,7 +284,7 @@ pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
     written.and_then(Result::err).unwrap_or(error)
 }
 
-fn throttled(limit: ExceededLimit, detail: &ErrorDetail, arn: &str) -> Error {
+fn throttled(limit: ExceededLimit, detail: &ErrorDetail, native_message: &str, arn: &str) -> Error {
     let index = detail.index.as_deref();
     let arn = index.map_or_else(|| arn.to_owned(), |name| format!("{arn}/index/{name}"));
     let mut reason =
@@ -295,6 +295,9 @@ fn throttled(limit: ExceededLimit, detail: &ErrorDetail, arn: &str) -> Error {
         let message =
             "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
         (Exception::Throttling, "throttlingReasons", message)
+    } else if limit.scope == Cause::Quota {
+        // Only the shard knows the quota's name.
+        (Exception::Throttling, "throttlingReasons", native_message)
     } else if detail.cause == ErrorCause::Shed {
         let bottleneck =
             detail.overload.map(|it| [" It is limited by ", it.bottleneck.words(), "."].concat());

@@ -50,7 +50,7 @@ const KEPT_MILLIS: i128 = 30;
 const EVEN_PARTS: u64 = 16;
 const WANTED_MIN: u64 = 10_000;
 /// A smaller demand, in thousandths of a unit a second, is the remainder of a moving average.
-const WANTED_IDLE: u64 = 100;
+pub(super) const WANTED_IDLE: u64 = 100;
 /// An upper bound on a shard's demand and burst capacity, in thousandths of a unit, that keeps
 /// sums and products from overflowing.
 const MOST: u64 = 1 << 50;
@@ -58,7 +58,7 @@ const MOST: u64 = 1 << 50;
 /// A shard's demand for a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The table's id.
+    /// The id of the table, or of a [quota](super::QuotaId).
     pub table: u64,
     /// Reads or writes.
     pub operation: Operation,
@@ -72,7 +72,7 @@ pub struct Report {
 /// What a shard may spend of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The table's id.
+    /// The id of the table, or of a [quota](super::QuotaId).
     pub table: u64,
     /// Reads or writes.
     pub operation: Operation,

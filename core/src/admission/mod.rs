@@ -12,6 +12,8 @@
 //! | `shard` | [`Admission::admit`], which admits or throttles a request |
 //! | `units` | the cost of each operation, as in DynamoDB |
 //! | `capacity` | a table's capacity mode |
+//! | `quota` | an operator's quota for several tables, and its buckets |
+//! | `throttle`, `consumed` | why a request is throttled; a partition's statistics |
 //! | `width` | how wide partitions may be for a capacity, and their weights |
 //! | `bucket` | the token bucket; a partition's allocated and burst capacity |
 //! | `searches` | the limit of vector searches, which are metered in bytes |
@@ -25,21 +27,27 @@
 
 mod bucket;
 mod capacity;
+mod consumed;
 mod grants;
 mod load_split;
+mod quota;
 mod reservations;
 mod searches;
 mod shard;
 mod share;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod units;
 mod width;
 
 pub use capacity::{Capacity, CapacityError};
+pub use consumed::Consumed;
 pub use grants::{Grant, GrantServer, Report};
 pub use load_split::{Used, Verdict, Watch};
-pub use shard::{Admission, Arrival, Cause, Consumed, Throttle};
+pub use quota::{Quota, QuotaId};
+pub use shard::{Admission, Arrival};
+pub use throttle::{Cause, Throttle};
 pub use units::{READ_UNIT_BYTES, Units, WRITE_UNIT_BYTES};
 pub use width::{even_cut, partition_weight};
 

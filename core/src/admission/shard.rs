@@ -1,8 +1,8 @@
 //! Admission control on one shard: decides whether a request is served or throttled.
 //!
 //! ```text
-//!   admit ─► partition's bucket ─► shard's share of the table ─► … served … ─► settle the rest of the cost
-//!                  │ empty                  │ empty
+//!   admit ─► share of the quota ─► partition's bucket ─► share of the table ─► … served … ─► settle the rest
+//!                  │ empty                  │ empty                │ empty
 //!                  └──► Throttle: cause and retry delay
 //! ```
 //!
@@ -19,11 +19,12 @@
 use std::collections::BTreeSet;
 
 use super::bucket::{Bucket, Partition, UNIT, UNIT_A_SECOND, amount};
-use super::reservations::{BucketState, Reservations, WAIT_NANOS_MAX};
+use super::quota::{QuotaBuckets, QuotaId};
+use super::reservations::{BucketState, Reservations};
 use super::searches::SearchBucket;
 use super::share::{GRANT_NANOS, Share, WHOLE};
 use super::{
-    BURST_SECONDS, Capacity, Caps, Grant, Operation, READ_UNIT_BYTES, Report, Units, Used,
+    BURST_SECONDS, Capacity, Caps, Cause, Consumed, Grant, Operation, Report, Throttle, Units, Used,
 };
 use crate::ids::{IdMap, TableId};
 use crate::liveness::Peer;
@@ -31,64 +32,15 @@ use crate::time::Nanos;
 
 /// The weight of a write unit in a shard's total, in read units, as in DynamoDB's partition
 /// limits.
-const READS_A_WRITE: u64 = 3;
+pub(super) const READS_A_WRITE: u64 = 3;
 /// The debt at which even the rest of a page is throttled: the cost of two full pages. Without a bound, pages that
 /// begin on another shard could exceed this one's share for ever.
-const PAGE_DEBT_MAX: i64 = 512 * UNIT;
+pub(super) const PAGE_DEBT_MAX: i64 = 512 * UNIT;
 /// After this many consecutive writes whose old item did not raise the cost, the partition stops
 /// looking up old items until the second ends, because each lookup costs a Put as much as a read.
 /// The value exceeds a partition's default write limit. A shard without limits keeps one count for
 /// all partitions.
 const FRUITLESS_LOOKUPS_MAX: u32 = 1_024;
-
-/// Why a request is throttled, by the names of DynamoDB's `ThrottlingReasons`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Cause {
-    /// The partition's limit.
-    KeyRange,
-    /// The table's limit.
-    Provisioned,
-}
-
-impl Cause {
-    /// DynamoDB's names, by cause and operation.
-    pub const NAMES: [[&str; 2]; 2] = [
-        ["TableReadKeyRangeThroughputExceeded", "TableWriteKeyRangeThroughputExceeded"],
-        ["TableReadProvisionedThroughputExceeded", "TableWriteProvisionedThroughputExceeded"],
-    ];
-
-    /// Follows the limit in the message of [`Cause::Provisioned`] for an on-demand table. Released clients would not
-    /// take DynamoDB's name of that cause for a throttle.
-    pub const ON_DEMAND_MAX: &str = " by its on-demand maximum";
-
-    /// DynamoDB's name.
-    #[must_use]
-    pub fn name(self, operation: Operation) -> &'static str {
-        Cause::NAMES[self as usize][operation as usize]
-    }
-}
-
-/// The decision to throttle a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Throttle {
-    /// Which limit was exceeded.
-    pub cause: Cause,
-    /// Reads or writes.
-    pub operation: Operation,
-    /// The limit, in units a second, or in bytes for a vector search.
-    pub limit: u64,
-    /// The retry delay.
-    pub retry_after_nanos: u64,
-}
-
-impl Throttle {
-    /// Whether the capacity may be used up for longer than the retry time, which is capped: an operator may raise the
-    /// limit meanwhile.
-    #[must_use]
-    pub fn may_last_longer(&self) -> bool {
-        self.retry_after_nanos >= WAIT_NANOS_MAX
-    }
-}
 
 /// A request, as admission control sees it on arrival.
 #[derive(Clone, Copy, Debug)]
@@ -107,76 +59,12 @@ pub struct Arrival {
     pub request_hash: u32,
 }
 
-/// A partition's usage since its group was loaded on this shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Consumed {
-    /// By operation: reads, writes.
-    pub units: [Units; 2],
-    /// Throttled requests, by operation.
-    pub throttled: [u64; 2],
-    /// The requests among them that exceeded the partition's limit.
-    pub throttled_by_partition: [u64; 2],
-    /// The bytes that vector searches have read.
-    pub search_bytes: u64,
-    /// Pages of searches that exceeded the partition's limit. Their routers wait, and send them again.
-    pub searches_delayed: u64,
-    /// Requests that were queued for their share of the shard, or behind a lagging index or stream.
-    pub queued: u64,
-}
-
 #[derive(Debug)]
 struct Limited {
     partition: Partition,
     reservations: Reservations,
     /// When this bucket and the table's share were last refilled by an admitted request.
     refilled_at: Nanos,
-}
-
-impl Consumed {
-    /// Requests that were throttled, by DynamoDB's names for the causes that occurred.
-    pub fn by_cause(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let of = |operation: Operation| {
-            let at = operation as usize;
-            let by_partition = self.throttled_by_partition[at];
-            let by_table = self.throttled[at] - by_partition;
-            [(Cause::KeyRange, by_partition), (Cause::Provisioned, by_table)]
-                .map(|(cause, count)| (cause.name(operation), count))
-        };
-        let all = [of(Operation::Read), of(Operation::Write)];
-        all.into_iter().flatten().filter(|(_, count)| *count > 0)
-    }
-
-    /// Requests that had to wait for capacity.
-    #[must_use]
-    pub fn waited(&self) -> u64 {
-        self.searches_delayed + self.queued
-    }
-
-    /// The work for the shard, in half read units. A search counts like an eventually consistent Scan.
-    #[inline]
-    #[must_use]
-    pub fn work_halves(&self) -> u64 {
-        let [reads, writes] = self.units;
-        reads.halves
-            + READS_A_WRITE * writes.halves
-            + self.search_bytes.div_ceil(READ_UNIT_BYTES as u64)
-    }
-
-    fn since(&self, before: &Consumed) -> Consumed {
-        let units = |at: usize| Units { halves: self.units[at].halves - before.units[at].halves };
-        let count = |now: [u64; 2], before: [u64; 2]| [now[0] - before[0], now[1] - before[1]];
-        Consumed {
-            units: [units(0), units(1)],
-            throttled: count(self.throttled, before.throttled),
-            throttled_by_partition: count(
-                self.throttled_by_partition,
-                before.throttled_by_partition,
-            ),
-            search_bytes: self.search_bytes - before.search_bytes,
-            searches_delayed: self.searches_delayed - before.searches_delayed,
-            queued: self.queued - before.queued,
-        }
-    }
 }
 
 /// The state of one partition on this shard.
@@ -190,6 +78,9 @@ struct Group {
     fruitless_lookups: u32,
     /// If its table has a limit.
     limits: Option<Box<Limits>>,
+    /// The table for which `quota` was found, or 0. An ordinal may have belonged to another table's group before.
+    quota_table: u64,
+    quota: Option<QuotaId>,
 }
 
 /// A partition's token buckets.
@@ -244,6 +135,7 @@ pub struct Admission {
     indexes: IdMap<TableId, usize>,
     /// The tables that have a share. Most on-demand tables have none.
     shared: BTreeSet<TableId>,
+    quotas: QuotaBuckets,
     /// By group ordinal.
     groups: Vec<Group>,
     all: Consumed,
@@ -261,11 +153,11 @@ fn weight(operation: Operation) -> i64 {
 }
 
 /// A fraction (numerator, denominator) in units of 1/[`WHOLE`].
-fn part_of((own, all): (u64, u64)) -> u64 {
+pub(super) fn part_of((own, all): (u64, u64)) -> u64 {
     (u128::from(WHOLE) * u128::from(own.min(all)) / u128::from(all.max(1))) as u64
 }
 
-fn thousandths(units: u64) -> i64 {
+pub(super) fn thousandths(units: u64) -> i64 {
     i64::try_from(units).unwrap_or(i64::MAX).saturating_mul(UNIT_A_SECOND)
 }
 
@@ -283,6 +175,7 @@ impl Admission {
             metered,
             indexes,
             shared,
+            quotas: QuotaBuckets::default(),
             groups,
             all,
             fruitless_lookups,
@@ -338,7 +231,9 @@ impl Admission {
         for ((share, limit), part) in metered.shares.iter_mut().zip(limits).zip(parts) {
             match (limit.map(thousandths), share) {
                 (Some(limit), Some(share)) => share.configure(limit, part, now),
-                (limit, share) => *share = limit.map(|limit| Share::new(table.0, limit, part, now)),
+                (limit, share) => {
+                    *share = limit.map(|limit| Share::new(table.0, limit, BURST_SECONDS, part, now))
+                }
             }
         }
     }
@@ -394,11 +289,66 @@ impl Admission {
         !self.metered.is_empty()
     }
 
+    /// Sets a quota's read and write units a second. `parts` is as in [`Admission::set_capacity`].
+    pub fn set_quota(
+        &mut self,
+        id: QuotaId,
+        limits: [Option<u64>; 2],
+        parts: [(u64, u64); 2],
+        now: Nanos,
+    ) {
+        let before = self.quotas.len();
+        self.quotas.set(id, limits, parts, now);
+        if self.quotas.len() != before {
+            (0..self.groups.len() as u32).for_each(|group| self.forget_quota(group));
+        }
+    }
+
+    /// Puts a table under a quota, or under none.
+    pub fn assign_quota(&mut self, table: TableId, quota: Option<QuotaId>) {
+        self.quotas.assign(table, quota);
+        let own = self.groups.iter_mut().filter(|it| it.quota_table == table.0);
+        own.for_each(|it| (it.quota_table, it.quota) = (0, None));
+    }
+
+    /// Stops charging the group's units to a quota, until [`Admission::has_quota`] has found one for it again.
+    pub fn forget_quota(&mut self, group: u32) {
+        let group = group_at(&mut self.groups, group);
+        (group.quota_table, group.quota) = (0, None);
+    }
+
+    /// Whether a quota limits the units of this table, or with None of any table.
+    #[inline]
+    #[must_use]
+    pub fn is_under_quota(&self, table: Option<TableId>) -> bool {
+        !self.quotas.is_empty() && table.is_none_or(|it| self.quotas.of(it).is_some())
+    }
+
+    /// The same for a request whose partition is known. It hashes nothing after the partition's first request.
+    #[inline(always)]
+    pub fn has_quota(&mut self, table: TableId, group: u32) -> bool {
+        if self.quotas.is_empty() {
+            return false;
+        }
+        let group = group_at(&mut self.groups, group);
+        if group.quota_table != table.0 {
+            (group.quota_table, group.quota) = (table.0, self.quotas.of(table));
+        }
+        group.quota.is_some()
+    }
+
+    /// Whether the group's writes are charged to a limit or a quota on this shard.
+    #[inline]
+    #[must_use]
+    pub fn may_charge(&self, group: u32) -> bool {
+        self.is_metered() || self.groups.get(group as usize).is_some_and(|it| it.quota.is_some())
+    }
+
     /// Admits a request and charges its minimum cost, or throttles it. Called once per request, on
     /// arrival.
     ///
     /// # Errors
-    /// The partition's bucket or the table's share is empty. Nothing was charged.
+    /// The partition's bucket, or the share of the table or its quota, is empty. Nothing was charged.
     pub fn admit(&mut self, arrival: &Arrival, now: Nanos) -> Result<(), Throttle> {
         self.admit_part(arrival, false, now)
     }
@@ -409,6 +359,35 @@ impl Admission {
     /// # Errors
     /// As for [`Admission::admit`].
     pub fn admit_part(
+        &mut self,
+        arrival: &Arrival,
+        continues_page: bool,
+        now: Nanos,
+    ) -> Result<(), Throttle> {
+        let Arrival { table, group, operation, minimum, request_hash, .. } = *arrival;
+        let quota = self.has_quota(table, group).then(|| self.groups[group as usize].quota);
+        let Some(id) = quota.flatten() else {
+            return self.admit_exempt(arrival, continues_page, now);
+        };
+        if let Err(throttle) = self.quotas.check(id, arrival, continues_page, now) {
+            for consumed in [&mut self.groups[group as usize].consumed, &mut self.all] {
+                consumed.throttled[operation as usize] += 1;
+                consumed.throttled_by_quota[operation as usize] += 1;
+            }
+            return Err(throttle);
+        }
+        self.admit_exempt(arrival, continues_page, now)?;
+        if let Some(share) = self.quotas.share(id, operation) {
+            share.take(request_hash, amount(minimum));
+        }
+        Ok(())
+    }
+
+    /// The same for a request that no quota throttles.
+    ///
+    /// # Errors
+    /// The partition's bucket or the table's share is empty.
+    pub fn admit_exempt(
         &mut self,
         arrival: &Arrival,
         continues_page: bool,
@@ -469,7 +448,7 @@ impl Admission {
 
     /// A fast path for [`Admission::admit`]. It applies if another request was admitted at the
     /// same instant, no throttled request has a reservation, and the allocated capacity suffices.
-    /// If it returns false, nothing was charged, and `admit` must decide.
+    /// If it returns false, nothing was charged, and `admit` must decide. It ignores quotas.
     #[inline(always)]
     pub fn admit_fast(
         &mut self,
@@ -511,11 +490,14 @@ impl Admission {
         total: Option<Units>,
     ) {
         let at = operation as usize;
-        let Group { consumed, limits, .. } = group_at(&mut self.groups, group);
+        let Group { consumed, limits, quota, .. } = group_at(&mut self.groups, group);
         consumed.units[at] += part;
         self.all.units[at] += part;
         let cost = amount(part);
         self.shard.take(cost * weight(operation));
+        if let Some(id) = *quota {
+            self.quotas.charge(id, operation, cost - amount(paid), total);
+        }
         let Some(limits) = limits else { return };
         let Limited { partition, reservations, .. } = &mut limits.by_operation[at];
         let share = self.metered[limits.index].shares[at].as_mut();
@@ -602,6 +584,25 @@ impl Admission {
         total
     }
 
+    /// Settles a write that [`Admission::admit_exempt`] has admitted: one to an index or a stream, or from another
+    /// region. Nothing slows these down, so their debt to the quota is bounded, and a backfill is free. Otherwise
+    /// they could block the table's own writes for hours.
+    pub fn settle_exempt_write(
+        &mut self,
+        group: u32,
+        (old_bytes, new_bytes): (usize, usize),
+        is_backfill: bool,
+        now: Nanos,
+    ) {
+        let quota = group_at(&mut self.groups, group).quota.take();
+        let total = self.settle_write(group, old_bytes, new_bytes);
+        self.groups[group as usize].quota = quota;
+        let share = quota.and_then(|id| self.quotas.share(id, Operation::Write));
+        if let Some(share) = share.filter(|_| !is_backfill) {
+            share.settle_bounded(amount(total), now);
+        }
+    }
+
     /// Counts units of earlier writes, whose old items turned out larger when they were merged. They go into the
     /// totals only: they are neither this second's load nor a debt.
     pub fn count_late(&mut self, group: u32, units: Units) {
@@ -645,6 +646,11 @@ impl Admission {
     #[must_use]
     pub fn consumed(&self, group: u32) -> Consumed {
         self.groups.get(group as usize).map_or(Consumed::default(), |group| group.consumed)
+    }
+
+    /// Each partition's total units, by group ordinal and operation.
+    pub fn units_by_group(&self) -> impl ExactSizeIterator<Item = [Units; 2]> {
+        self.groups.iter().map(|group| group.consumed.units)
     }
 
     /// Closes the statistics of the current second.
@@ -728,7 +734,7 @@ impl Admission {
         self.all
     }
 
-    /// The demand for each provisioned table, for GAC servers.
+    /// The demand for each quota and provisioned table, for GAC servers.
     pub fn reports(&mut self, now: Nanos) -> Vec<Report> {
         self.report_page(0..usize::MAX, now).0
     }
@@ -741,6 +747,10 @@ impl Admission {
         now: Nanos,
     ) -> (Vec<Report>, bool) {
         let mut reports = Vec::new();
+        self.quotas.report(&tables, now, &mut reports);
+        let has_more = tables.end < self.quotas.len() + self.shared.len();
+        let tables = tables.start.saturating_sub(self.quotas.len())
+            ..tables.end.saturating_sub(self.quotas.len());
         for table in self.shared.iter().take(tables.end).skip(tables.start) {
             let shares = &mut self.metered[self.indexes[table]].shares;
             for (share, operation) in shares.iter_mut().zip([Operation::Read, Operation::Write]) {
@@ -749,14 +759,17 @@ impl Admission {
                 reports.push(Report { table: table.0, operation, wanted, saved });
             }
         }
-        (reports, tables.end < self.shared.len())
+        (reports, has_more)
     }
 
     /// Applies a GAC server's grant.
     pub fn apply_grant(&mut self, server: u64, grant: &Grant, now: Nanos) {
         let index = self.indexes.get(&TableId(grant.table));
         let at = grant.operation as usize;
-        if let Some(share) = index.and_then(|index| self.metered[*index].shares[at].as_mut()) {
+        let share = index.and_then(|index| self.metered[*index].shares[at].as_mut());
+        if let Some(share) =
+            share.or_else(|| self.quotas.share(QuotaId(grant.table), grant.operation))
+        {
             share.apply_grant(server, grant, now);
         }
     }

@@ -13,10 +13,10 @@
 //! what one server granted beyond the actual refill, up to a quarter of a grant, and uses it once
 //! the other server has granted it too.
 
+use super::Grant;
 use super::bucket::{Bucket, UNIT, during};
 use super::grants::{MOVED_MILLIS_MAX, MOVED_MILLIS_MIN};
 use super::reservations::{BucketState, Reservations, wait_nanos};
-use super::{BURST_SECONDS, Grant};
 use crate::time::Nanos;
 
 /// All of a table's capacity.
@@ -52,6 +52,8 @@ pub(super) struct Share {
     table: u64,
     /// Of the whole table, in thousandths of a unit a second.
     limit: i64,
+    /// The seconds of unused capacity that the bucket saves.
+    depth_seconds: i64,
     bucket: Bucket,
     reservations: Reservations,
     /// Tokens outside the bucket, which no grant moves or caps.
@@ -74,10 +76,11 @@ pub(super) struct Share {
 
 impl Share {
     /// Starts with one second's worth of tokens.
-    pub(super) fn new(table: u64, limit: i64, part: u64, now: Nanos) -> Share {
+    pub(super) fn new(table: u64, limit: i64, depth_seconds: i64, part: u64, now: Nanos) -> Share {
         let mut share = Share {
             table,
             limit,
+            depth_seconds,
             bucket: Bucket::new(0, 1, now),
             reservations: Reservations::default(),
             allowance: 0,
@@ -188,7 +191,7 @@ impl Share {
 
     /// The burst capacity of a shard with this share.
     fn depth_of(&self, part: u64) -> i64 {
-        during(self.rate_of(part), BURST_SECONDS).max(UNIT)
+        during(self.rate_of(part), self.depth_seconds).max(UNIT)
     }
 
     #[inline]
@@ -260,6 +263,12 @@ impl Share {
     pub(super) fn settle(&mut self, cost: i64) {
         self.bucket.take(cost);
         self.spent = self.spent.saturating_add(cost);
+    }
+
+    /// Like [`Share::settle`], but forgives what would raise the debt above a second of the whole limit.
+    pub(super) fn settle_bounded(&mut self, cost: i64, now: Nanos) {
+        let credit = self.level_at(now).saturating_add(during(self.limit, 1));
+        self.settle(cost.min(credit.max(0)));
     }
 
     /// Adds a request's final cost to the averages.

@@ -158,13 +158,15 @@ pub enum ErrorCause {
     TooDeep,
     /// An item is larger than its limit.
     TooLarge,
+    /// The tables under an operator's quota have too many bytes, or are too many.
+    QuotaExceeded,
 }
 
 impl ErrorCause {
     /// The cause with this number; `Other` if this binary does not know it.
     pub(super) fn from_wire(number: u8) -> ErrorCause {
         use ErrorCause::*;
-        const ALL: [ErrorCause; 19] = [
+        const ALL: [ErrorCause; 20] = [
             Other,
             Conflict,
             Throttled,
@@ -184,6 +186,7 @@ impl ErrorCause {
             CommandRejected,
             TooDeep,
             TooLarge,
+            QuotaExceeded,
         ];
         ALL.get(usize::from(number)).copied().unwrap_or(Other)
     }
@@ -206,11 +209,11 @@ impl From<&ExpressionError> for ErrorCause {
 
 /// The limit that a throttled request has exceeded.
 ///
-/// Its byte in an envelope has bit 0 set, bit 1 for a table's limit, bit 2 for writes, and bit 3 for an on-demand
-/// maximum.
+/// Its byte in an envelope has bit 0 set, bit 1 for a table's limit, bit 2 for writes, bit 3 for an on-demand
+/// maximum, and bits 1 and 4 for a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ExceededLimit {
-    /// Whether the limit is the partition's or the table's.
+    /// Whether the limit is the partition's, the table's or a quota's.
     pub scope: Cause,
     /// Whether it limits reads or writes.
     pub operation: Operation,
@@ -232,15 +235,20 @@ impl ExceededLimit {
     }
 
     pub(super) fn to_wire(self) -> u8 {
-        1 | u8::from(self.scope == Cause::Provisioned) << 1
+        1 | u8::from(self.scope != Cause::KeyRange) << 1
             | u8::from(self.operation == Operation::Write) << 2
             | u8::from(self.is_on_demand_max) << 3
+            | u8::from(self.scope == Cause::Quota) << 4
     }
 
     pub(super) fn from_wire(byte: u8) -> Option<ExceededLimit> {
         let has = |bit: u8| byte & 1 << bit != 0;
         has(0).then(|| ExceededLimit {
-            scope: if has(1) { Cause::Provisioned } else { Cause::KeyRange },
+            scope: match (has(1), has(4)) {
+                (false, _) => Cause::KeyRange,
+                (true, false) => Cause::Provisioned,
+                (true, true) => Cause::Quota,
+            },
             operation: if has(2) { Operation::Write } else { Operation::Read },
             is_on_demand_max: has(3),
         })

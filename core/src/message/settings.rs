@@ -4,7 +4,9 @@ use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
 
 use super::CreateTableRequest;
+use crate::admission::Quota;
 use crate::item::{ItemRef, ValueRef};
+use crate::table::from_json;
 
 /// Read a table's record and settings. The reply is a [`SettingsReply`].
 #[derive(Debug, Archive, Serialize)]
@@ -89,7 +91,17 @@ impl SettingsReply<'_> {
     /// One more attribute of the item: the time by which the cluster expires data, in microseconds since 1970.
     pub const NOW: &'static str = "now_micros";
 
-    /// Reads that attribute.
+    /// Another one: the table's quota in JSON, if it has one.
+    pub const QUOTA: &'static str = "quota";
+
+    /// Reads [`SettingsReply::QUOTA`].
+    #[must_use]
+    pub fn quota(table: ItemRef<'_>) -> Option<Quota> {
+        let ValueRef::S(json) = table.get(Self::QUOTA)? else { return None };
+        from_json(json.as_bytes())
+    }
+
+    /// Reads [`SettingsReply::NOW`].
     #[must_use]
     pub fn now_micros(table: ItemRef<'_>) -> Option<u64> {
         let ValueRef::N(number) = table.get(Self::NOW)? else { return None };

@@ -97,6 +97,10 @@ pub struct SettingsHistory {
     /// `dev` has created the table, and no request has enabled its recovery.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_recovery_unrequested: bool,
+    /// Whether an operator has set the enforced capacity. Applications cannot change it. See
+    /// [`TableSettings::operator_limit`] for None.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_operator_limit: Option<bool>,
 }
 
 /// The origin of a restored table.
@@ -154,6 +158,25 @@ impl TableSettings {
     pub fn is_closed(&self) -> bool {
         self.is_restoring()
             || self.feature_state.replicas.as_ref().is_some_and(|it| it.is_filling())
+    }
+
+    /// The table's `enforced` capacity, if it is a limit that an operator has set. Release 0.5.0 has not recorded who
+    /// set a limit, so one that differs from the declared capacity counts as an operator's.
+    #[must_use]
+    pub fn operator_limit(&self, enforced: Option<Capacity>) -> Option<Capacity> {
+        let is_undeclared = enforced != self.declared_capacity && self.derived.is_none();
+        let is_operators = self.history.is_operator_limit.unwrap_or(is_undeclared);
+        enforced.filter(|it| is_operators && *it != Capacity::Unmetered)
+    }
+
+    /// Records who has set the `enforced` capacity, unless [`TableSettings::operator_limit`] infers that anyway. Call it
+    /// after the declared capacity has changed.
+    pub fn note_limit(&mut self, enforced: Option<Capacity>, is_operators: bool) {
+        self.history.is_operator_limit = None;
+        let is_limit = enforced.is_some_and(|it| it != Capacity::Unmetered);
+        if is_limit && self.operator_limit(enforced).is_some() != is_operators {
+            self.history.is_operator_limit = Some(is_operators);
+        }
     }
 
     /// Whether a cluster with an archive archives the table. A half-filled table must not be restorable.

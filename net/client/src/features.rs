@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use forebay_core::admission::Quota;
 use forebay_core::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN, label};
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
@@ -274,6 +275,15 @@ impl Table {
 }
 
 impl Client {
+    /// The quota that a table is under.
+    #[doc(hidden)]
+    pub async fn quota(&self, name: &str) -> Result<Option<Quota>, ClientError> {
+        let received = self.call_system(&DescribeSettingsRequest { name }, self.deadline()).await?;
+        let reply = received.message::<ArchivedSettingsReply<'_>>(Kind::SettingsReply);
+        let item = ItemRef::validate(reply.map_err(ClientError::Protocol)?.table.get());
+        Ok(item.ok().and_then(SettingsReply::quota))
+    }
+
     /// The names of the internal tables that keep the streams of deleted tables.
     #[doc(hidden)]
     pub async fn deleted_streams(&self) -> Result<Vec<String>, ClientError> {

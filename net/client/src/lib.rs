@@ -89,7 +89,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use forebay_core::changes::Consumer;
 use forebay_core::identity::Guard;
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::message::{
@@ -418,16 +417,16 @@ impl Client {
         self.call(Place::SYSTEM, request, deadline).await
     }
 
-    /// Sends a Query or Scan that returns no items, once the partition's earlier writes are in its derived tables.
-    async fn barrier<M: Request>(
+    /// Sends a Query or Scan with a budget to the partition's leader.
+    async fn call_with_budget<M: Request>(
         &self,
-        consumer: Consumer,
+        budget: PageBudget,
         place: Place,
         request: &M,
         deadline: Deadline,
     ) -> Result<Received, ClientError> {
         let Inner { cluster, config, .. } = &*self.inner;
-        let envelope = Envelope { budget: Some(PageBudget::barrier(consumer)), ..Envelope::EMPTY };
+        let envelope = Envelope { budget: Some(budget), ..Envelope::EMPTY };
         let encode = |out: &mut SendBuf, correlation| {
             frame::append_with(out, correlation, &envelope, request)
         };

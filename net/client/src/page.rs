@@ -11,8 +11,10 @@ use forebay_core::derived;
 use forebay_core::expression::{Condition, ExpressionError, Projection, SortKeyCondition};
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KEY_HASH_BYTES, KeyBuf, KeyError, KeyPart, KeyRef};
+use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{
-    ArchivedLagging, ArchivedPageReply, Eventual, Kind, PageReply, QueryRequest, ScanRequest,
+    ArchivedLagging, ArchivedPageReply, Eventual, Kind, PageBudget, PageContent, PageReply,
+    QueryRequest, ScanRequest,
 };
 use forebay_core::table::TableDescription;
 
@@ -38,8 +40,9 @@ enum Content {
     Items,
     /// The rows of a stream table, each as an item with the binary attribute [`PAYLOAD`].
     Payloads,
-    /// Nothing: see [`Client::barrier`](super::Client::barrier).
-    Barrier(Consumer),
+    /// No items, but what the budget asks for: totals, or a barrier that waits until the partition's earlier writes are
+    /// in its derived tables.
+    Budget(PageBudget),
 }
 
 fn consumer_of(index: &Index) -> Consumer {
@@ -78,6 +81,16 @@ impl Resume {
             return Err(ClientError::InvalidResume);
         }
         Ok(Resume { bytes: bytes.to_vec() })
+    }
+
+    /// Where the page after this one begins.
+    fn after(reply: &ArchivedPageReply<'_>) -> Result<Option<Resume>, ProtocolError> {
+        let after = reply.resume.as_ref().map(|key| key.get().to_vec());
+        if after.as_ref().is_some_and(|key| KeyRef::validate(key).is_err()) {
+            return Err(ProtocolError::Malformed { kind: Kind::PageReply as u16 });
+        }
+        let from = reply.next_hash.as_ref().map(|hash| hash.to_native().to_be_bytes().to_vec());
+        Ok(after.or(from).map(|bytes| Resume { bytes }))
     }
 
     fn place(&self) -> Start<'_> {
@@ -141,12 +154,7 @@ impl<I> Page<I> {
         if items.len() != reply.count.to_native() as usize {
             return Err(malformed);
         }
-        let after = reply.resume.as_ref().map(|key| key.get().to_vec());
-        if after.as_ref().is_some_and(|key| KeyRef::validate(key).is_err()) {
-            return Err(malformed);
-        }
-        let from = reply.next_hash.as_ref().map(|hash| hash.to_native().to_be_bytes().to_vec());
-        let resume = after.or(from).map(|bytes| Resume { bytes });
+        let resume = Resume::after(reply)?;
         Ok(Page { items, scanned_count: reply.scanned_count.to_native(), resume, lag })
     }
 }
@@ -180,7 +188,11 @@ impl Options {
 
     /// The options of the barrier before a read with these options.
     fn barrier(&self, consumer: Consumer) -> Options {
-        Options { content: Content::Barrier(consumer), timeout: self.timeout, ..Options::new() }
+        Options {
+            content: Content::Budget(PageBudget::barrier(consumer)),
+            timeout: self.timeout,
+            ..Options::new()
+        }
     }
 
     /// Asks for one page, in the words that the wanted consistency takes.
@@ -196,8 +208,8 @@ impl Options {
         Eventual<R>: Request,
     {
         let client = table.client();
-        if let Content::Barrier(consumer) = self.content {
-            client.barrier(consumer, place, &read, deadline).await
+        if let Content::Budget(budget) = self.content {
+            client.call_with_budget(budget, place, &read, deadline).await
         } else if self.consistent {
             client.call(place, &read, deadline).await
         } else {
@@ -529,6 +541,30 @@ impl<'a> Scan<'a> {
                 Ok(received) => return Ok(received),
                 Err(error) if table.refresh(&mut route, &error, deadline).await? => {}
                 Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+impl Table {
+    /// The number and the bytes of the table's items, as in the DynamoDB API's DescribeTable: exact up to 1 MB, and
+    /// beyond that as of the partitions' last checkpoints. It consumes no capacity.
+    #[doc(hidden)]
+    pub async fn totals(&self) -> Result<(u64, u64), ClientError> {
+        let (mut scan, mut resume, mut items, mut bytes) = (self.scan(), None, 0, 0);
+        loop {
+            let item_bytes_max = (PAGE_ITEM_BYTES_MAX as u64).saturating_sub(bytes) as u32;
+            scan.options.content =
+                Content::Budget(PageBudget { item_bytes_max, content: PageContent::Totals });
+            let received = scan.run(resume.as_ref()).await?;
+            let reply = received
+                .message::<ArchivedPageReply<'_>>(Kind::PageReply)
+                .map_err(ClientError::Protocol)?;
+            items += u64::from(reply.count.to_native());
+            bytes += received.bytes_read.unwrap_or(0);
+            resume = Resume::after(reply).map_err(ClientError::Protocol)?;
+            if resume.is_none() {
+                return Ok((items, bytes));
             }
         }
     }

@@ -102,6 +102,8 @@ pub struct Received {
     version: u16,
     payload: SendBuf,
     consumed: Option<Units>,
+    /// The item bytes of a page with a budget.
+    pub(super) bytes_read: Option<u64>,
     cause: ErrorCause,
 }
 
@@ -110,7 +112,14 @@ impl Received {
         let mut payload = SendBuf::with_capacity(frame.payload.len());
         payload.extend_from_slice(frame.payload);
         let (consumed, cause) = (envelope.consumed, envelope.cause());
-        Received { kind: frame.kind, version: frame.message_version, payload, consumed, cause }
+        Received {
+            kind: frame.kind,
+            version: frame.message_version,
+            payload,
+            consumed,
+            bytes_read: envelope.bytes_read,
+            cause,
+        }
     }
 
     /// Whether it is the reply asked for, as far as its kind shows, or says why there is none.

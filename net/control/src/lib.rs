@@ -10,6 +10,7 @@
 //! | [`cluster`] | the decisions of the system group's leader: tables, nodes, replica placement and access keys |
 //! | [`admin`], [`recover`] | operators' commands to a node, and the responses |
 //! | [`audit`], [`rights`] | the audit log's records, and what the holder of each certificate may do |
+//! | [`quotas`] | the messages about quotas |
 //! | [`operator`], [`metrics`], [`condition`] | the operator HTTP server, and the metrics and health that it shows |
 //! | [`locator`] | finds the nodes of a cluster after their addresses have changed |
 //!
@@ -31,5 +32,6 @@ pub mod http_client;
 pub mod locator;
 pub mod metrics;
 pub mod operator;
+pub mod quotas;
 pub mod recover;
 pub mod rights;

@@ -21,9 +21,11 @@ mod histogram;
 mod names;
 mod notes;
 mod partition;
+mod phase;
 mod refusal_log;
 mod tables;
 mod timings;
+mod usage;
 mod zones;
 
 use std::sync::atomic::AtomicU64;
@@ -39,10 +41,12 @@ pub use histogram::{LatencyHistogram, LatencySum};
 pub use names::METRIC_NAMES;
 pub use notes::{ConditionNote, LeaveNote, RiskNote};
 pub use partition::PartitionStatus;
+pub use phase::ShardPhase;
 pub use refusal_log::{Line, ShardsLog};
 pub use tables::{TableCounter, table_of};
 pub use timings::{ApiLatency, Stage, Timings};
 pub use timings::{SlowLog, Slowest};
+pub use usage::{TableUsage, Usage};
 pub use zones::ZonesStatus;
 
 use crate::admin::CopyStatus;
@@ -134,46 +138,6 @@ pub struct MetricNames {
     pub refusals: &'static [&'static str],
 }
 
-/// A shard's lifecycle phase, in the usual order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum ShardPhase {
-    /// The shard is opening its files and setting up its io_uring.
-    Starting = 0,
-    /// The shard is reading its superblock and replaying its WAL.
-    Recovering = 1,
-    /// The shard is serving requests.
-    Serving = 2,
-    /// The shard is finishing its writes before it exits.
-    Stopping = 3,
-    /// A write or flush of the WAL has failed. The shard serves nothing until it has recovered.
-    Failed = 4,
-}
-
-impl ShardPhase {
-    /// The phase's name, as `/status` and `/metrics` show it.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            ShardPhase::Starting => "starting",
-            ShardPhase::Recovering => "recovering",
-            ShardPhase::Serving => "serving",
-            ShardPhase::Stopping => "stopping",
-            ShardPhase::Failed => "failed",
-        }
-    }
-
-    fn from_index(index: u64) -> ShardPhase {
-        match index {
-            0 => ShardPhase::Starting,
-            1 => ShardPhase::Recovering,
-            2 => ShardPhase::Serving,
-            3 => ShardPhase::Stopping,
-            _ => ShardPhase::Failed,
-        }
-    }
-}
-
 /// One unlabelled value for `/metrics`.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
@@ -222,6 +186,8 @@ macro_rules! shard_metrics {
             /// Counts of the responses to item requests, by table. Responses that redirect the client to another shard
             /// are not counted. The shard updates the counts with `try_lock`, so it never blocks.
             pub tables: Mutex<TableCounts>,
+            /// The consumed units and stored bytes of each table, which the shard updates in the same way.
+            pub usage: Mutex<TableUsage>,
             refusal_details: Mutex<RefusalDetails>,
             partitions: Mutex<Vec<PartitionStatus>>,
             risks: Mutex<Vec<RiskNote>>,
@@ -262,6 +228,7 @@ macro_rules! shard_metrics {
                     link_refusals: link_refusal_names().map(|_| Counter::default()).collect(),
                     refused_by_peers: hello_refusal_names().map(|_| Counter::default()).collect(),
                     tables: Mutex::default(),
+                    usage: Mutex::default(),
                     refusal_details: Mutex::default(),
                     partitions: Mutex::new(Vec::new()),
                     risks: Mutex::new(Vec::new()),

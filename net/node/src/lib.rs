@@ -5,7 +5,7 @@
 
 pub use forebay_client as client;
 pub use forebay_control::{
-    admin, audit, definitions, http_client, locator, metrics, operator, recover, rights,
+    admin, audit, definitions, http_client, locator, metrics, operator, quotas, recover, rights,
 };
 use forebay_control::{change_order, cluster, condition};
 use forebay_ring::{clients, rejections};

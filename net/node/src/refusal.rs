@@ -82,6 +82,11 @@ impl Refusal {
         }
     }
 
+    /// A quota of bytes or tables is used up. No client retries this code.
+    pub(crate) fn over_quota(message: String) -> Refusal {
+        Refusal::new(ErrorCode::InvalidRequest, message).because(ErrorCause::QuotaExceeded)
+    }
+
     pub(crate) fn conflict() -> Refusal {
         Refusal::constant(ErrorCode::Overloaded, CONFLICT).because(ErrorCause::Conflict)
     }

@@ -145,7 +145,26 @@ impl fmt::Display for Rights {
     }
 }
 
-pub(super) fn matches(pattern: &str, name: &str) -> bool {
+/// Whether some name matches both patterns.
+#[must_use]
+pub fn patterns_overlap(one: &str, other: &str) -> bool {
+    fn ends(pattern: &str) -> Option<(&str, &str)> {
+        Some((pattern.split_once('*')?.0, pattern.rsplit_once('*')?.1))
+    }
+    match (ends(one), ends(other)) {
+        (None, _) => matches(other, one),
+        (_, None) => matches(one, other),
+        // A name can have the middle parts of both, one after the other.
+        (Some(a), Some(b)) => {
+            (a.0.starts_with(b.0) || b.0.starts_with(a.0))
+                && (a.1.ends_with(b.1) || b.1.ends_with(a.1))
+        }
+    }
+}
+
+/// Whether a table's name matches a pattern, in which `*` stands for any characters.
+#[must_use]
+pub fn matches(pattern: &str, name: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == name };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = name.strip_prefix(prefix).and_then(|name| name.strip_suffix(suffix));

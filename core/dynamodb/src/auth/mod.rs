@@ -47,7 +47,7 @@ pub use forebay_policy::{ACCOUNT, Kind as PolicyKind, Policy};
 pub(crate) use keys::is_key_id;
 pub use keys::{
     AccessKey, KeyInfo, RetryIds, Right, Rights, Secret, check_key_name, check_name, check_pattern,
-    check_tag,
+    check_tag, matches as pattern_matches, patterns_overlap,
 };
 pub use list::{AccessList, AccessPage, Change, Follower, TOMBSTONES_MAX};
 pub use request::{Signer, SigningCache, signed_request};

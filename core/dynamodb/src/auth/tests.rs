@@ -252,6 +252,28 @@ fn a_star_stands_for_any_characters_and_the_rest_must_be_equal() {
 }
 
 #[test]
+fn two_patterns_overlap_exactly_if_some_name_matches_both() {
+    let words = |letters: &'static str, length_max| {
+        let longer = move |words: &Vec<String>| {
+            Some(
+                words
+                    .iter()
+                    .flat_map(|it| letters.chars().map(move |last| format!("{it}{last}")))
+                    .collect(),
+            )
+        };
+        let by_length = std::iter::successors(Some(vec![String::new()]), longer);
+        Vec::from_iter(by_length.skip(1).take(length_max).flatten())
+    };
+    let (patterns, names) = (words("ab*", 3), words("ab", 6));
+    for (one, other) in patterns.iter().flat_map(|one| patterns.iter().map(move |it| (one, it))) {
+        let is_shared =
+            names.iter().any(|it| pattern_matches(one, it) && pattern_matches(other, it));
+        assert_eq!(patterns_overlap(one, other), is_shared, "{one} and {other}");
+    }
+}
+
+#[test]
 fn generated_keys_are_valid_and_debug_output_has_no_secret() {
     let mut state = 1;
     let random_byte = || forebay_core::random::next(&mut state) as u8;

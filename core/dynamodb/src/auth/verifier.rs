@@ -26,6 +26,8 @@ pub struct Verifier {
     /// The cached sessions, by the access key id of their temporary credentials. Each value is the session token, and
     /// the credential that was unsealed from that token.
     sessions: HashMap<String, (String, Credential)>,
+    /// See [`Verifier::take_used`].
+    used: Vec<String>,
 }
 
 /// The secret of an access key or of a session, and the principal (the caller's identity) that owns the secret.
@@ -35,6 +37,8 @@ pub(super) struct Credential {
     /// The signing key for the credential scope of the last valid request. It is cached because deriving it takes four
     /// HMACs.
     signing_key: Option<Box<SigningKey>>,
+    /// It has signed a valid request since the last [`Verifier::take_used`].
+    is_used: bool,
 }
 
 impl std::fmt::Debug for Verifier {
@@ -63,6 +67,14 @@ impl Verifier {
     pub fn apply(&mut self, changes: &[Change]) {
         self.directory.apply(changes.iter());
         self.sessions.clear();
+    }
+
+    /// The ids of the access keys that have signed a valid request since the last call.
+    pub fn take_used(&mut self) -> Vec<String> {
+        for id in &self.used {
+            self.directory.keys.get_mut(id).into_iter().for_each(|key| key.signer.is_used = false);
+        }
+        std::mem::take(&mut self.used)
     }
 
     /// The number of access keys.
@@ -116,7 +128,11 @@ impl Verifier {
         };
         check_scope(&signature, service)?;
         credential.check(&signature, request, now_unix_seconds)?;
-        Ok(Arc::clone(&credential.principal))
+        let principal = Arc::clone(&credential.principal);
+        if !std::mem::replace(&mut credential.is_used, true) && principal.session.is_none() {
+            self.used.push(principal.id.clone());
+        }
+        Ok(principal)
     }
 
     fn session(
@@ -167,7 +183,7 @@ impl Verifier {
 
 impl Credential {
     pub(super) fn new(secret: Secret, principal: Principal) -> Credential {
-        Credential { secret, principal: Arc::new(principal), signing_key: None }
+        Credential { secret, principal: Arc::new(principal), signing_key: None, is_used: false }
     }
 
     fn check(

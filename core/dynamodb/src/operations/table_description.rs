@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::admission::Capacity;
+use forebay_core::admission::{Capacity, Quota};
 use forebay_core::item::Item;
 use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest, Kind,
+    SettingsReply,
 };
 use forebay_core::table::{
     Index, IndexSchema, KeyAttribute, Projected, TableRecord, TableSettings, TableStatus,
@@ -25,6 +26,9 @@ pub(super) const INDEX_LISTS: [&str; 3] =
 pub(super) struct Table {
     pub(super) record: TableRecord,
     pub(super) settings: TableSettings,
+    pub(super) quota: Option<Quota>,
+    /// It is found once, because an update changes the settings that it depends on.
+    pub(super) operator_limit: Option<Capacity>,
     /// Only a [`TableReader`](super::table_reader::TableReader) finds them.
     pub(super) totals: Option<Totals>,
     /// The same for indexes, by name.
@@ -87,7 +91,15 @@ fn key_schema_json(schema: &IndexSchema) -> Value {
 
 impl Table {
     pub(super) fn new(record: TableRecord, settings: TableSettings) -> Table {
-        Table { record, settings, totals: None, index_totals: BTreeMap::new() }
+        let operator_limit = settings.operator_limit(record.capacity);
+        Table {
+            record,
+            settings,
+            quota: None,
+            operator_limit,
+            totals: None,
+            index_totals: BTreeMap::new(),
+        }
     }
 
     /// Reads the reply to [`describe_request`], or to [`configure_request`] for an existing table.
@@ -104,12 +116,12 @@ impl Table {
         if settings.is_closed() && record.status == TableStatus::Active {
             record.status = TableStatus::Creating;
         }
-        Ok(Table::new(record, settings))
+        Ok(Table { quota: SettingsReply::quota(item), ..Table::new(record, settings) })
     }
 
-    /// What was declared; for a table that was created natively, what is enforced.
+    /// An operator's limit, or else what was declared; for a table that was created natively, what is enforced.
     pub(super) fn billing(&self) -> Capacity {
-        match self.settings.declared_capacity.or(self.record.capacity) {
+        match self.operator_limit.or(self.settings.declared_capacity).or(self.record.capacity) {
             Some(provisioned @ Capacity::Provisioned { .. }) => provisioned,
             _ => Capacity::OnDemand,
         }
@@ -245,6 +257,7 @@ impl Table {
             "TableStatus": self.status(),
         });
         self.describe_billing(&mut description, self.status(), context);
+        self.describe_quota(&mut description);
         self.describe_features(&mut description, context);
         super::encryption::describe(settings, &mut description, context);
         if let Some(totals) = totals {

@@ -44,6 +44,10 @@ pub enum StepKind {
     AskPolicy = 26,
     /// That policy, in JSON.
     Policy = 27,
+    /// The sizes of the sender's partitions that are under quotas, in JSON. Since cluster version 18.
+    Usage = 40,
+    /// The state of those quotas, in JSON.
+    QuotaStates = 41,
 }
 
 impl StepKind {
@@ -64,6 +68,8 @@ impl StepKind {
             StepKind::Audited,
             StepKind::AskPolicy,
             StepKind::Policy,
+            StepKind::Usage,
+            StepKind::QuotaStates,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }

@@ -28,6 +28,10 @@ pub enum KeyCommand {
     },
     /// Lists the keys without their secrets.
     List,
+    /// Reports the ids of keys that have just signed requests. Only routers send it.
+    Used(Vec<String>),
+    /// Lists the keys' last uses.
+    LastUses,
     /// Returns the keys with their secrets. Requires a node's certificate. MemDS servers serve it with `after`.
     Fetch {
         /// The revision of the key list that the caller already has.

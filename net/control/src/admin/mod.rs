@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::audit::{AuditCommand, Record};
 use crate::cluster::{LeadershipChange, Topology, TopologyNode};
 use crate::frame::{self, SendBuf};
+use crate::quotas::{QuotaCommand, QuotaUsage};
 use crate::recover::{RecoverAnswer, RecoverCommand};
 use crate::rights::{Enforcement, Policy, RightsCommand};
 
@@ -136,6 +137,8 @@ pub enum AdminCommand {
         /// The new capacity. With None, the command only reads the capacity.
         capacity: Option<Capacity>,
     },
+    /// Lists or changes the quotas. Only for the shard that leads the system group.
+    Quotas(QuotaCommand),
     /// Reports the shard's load.
     Load,
     /// Lists the node's background jobs. Only for shard 0.
@@ -279,6 +282,8 @@ pub struct NodeDescription {
 pub struct Instance {
     /// A random id, drawn when the process started.
     pub process: u64,
+    /// The version and commit of the node's binary. Release 0.5.0 leaves it empty.
+    pub release: String,
     /// The host names and IP addresses in the node's certificate.
     pub hosts: Vec<String>,
     /// Whether the responding shard has detected that its data directory is a file-level copy of another directory, and
@@ -355,6 +360,9 @@ pub struct GroupDescription {
     /// this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreached: Vec<u32>,
+    /// The bytes of the member's items, as of its last checkpoint. None from release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
     /// The highest ballot that the member has promised.
     pub ballot: u64,
     /// The last slot in the member's log.
@@ -629,6 +637,10 @@ pub enum AdminAnswer {
     Routes(RoutesPage),
     /// The response to [`AdminCommand::Table`].
     Table(TableCapacity),
+    /// The response to [`QuotaCommand::List`].
+    Quotas(Vec<QuotaUsage>),
+    /// The response to [`KeyCommand::LastUses`]: times in Unix seconds, by the keys' ids.
+    LastUses(BTreeMap<String, u64>),
     /// The response to [`AdminCommand::Heat`].
     Heat(TableHeat),
     /// The response to [`AdminCommand::Load`].

@@ -9,6 +9,7 @@ use super::{AdminAnswer, AdminCommand, HoldCommand, KeyCommand, SECRETS_DENIED};
 use super::{ArchiveCommand as Arch, RegionCommand as Reg, RestoreCommand as Res};
 use crate::audit::AuditCommand;
 use crate::cluster::LeadershipChange;
+use crate::quotas::QuotaCommand;
 use crate::recover::{RecoverCommand as Rec, RecoverStep};
 use crate::rights::{Limit, RightsCommand};
 use Right::{Operator, Region};
@@ -39,6 +40,7 @@ pub enum Right {
 
 const SECRETS: Right = Right::Node(SECRETS_DENIED);
 const DENIALS: Right = Right::Node("only routers report denials");
+const KEY_USES: Right = Right::Node("only routers report the use of keys");
 const RECOVERY: Right = Right::Node("only a node's certificate may report a recovery");
 
 /// When the audit log records a request. A denied request is always recorded, whichever variant its command has.
@@ -102,6 +104,9 @@ impl AdminCommand {
             Unreachable { .. }                       => row!(Operator, [Running],  Never),
             Table { capacity: None, .. }             => row!(Operator, [Table],    Never),
             Table { capacity: Some(_), .. }          => row!(Operator, [Table],    Change "SetCapacity"),
+            Quotas(QuotaCommand::List)               => row!(Operator, [Quotas],   Never),
+            Quotas(QuotaCommand::Set(_))             => row!(Operator, [Accepted], Change "SetQuota"),
+            Quotas(QuotaCommand::Remove(_))          => row!(Operator, [Accepted], Change "RemoveQuota"),
             ReplaceTransactions                      => row!(Operator, [Accepted], Change "DeleteTable"),
             Time { accept: false }                   => row!(Operator, [Time],     Never),
             Time { accept: true }                    => row!(Operator, [Time],     Always "AcceptTime"),
@@ -111,6 +116,8 @@ impl AdminCommand {
             Keys(KeyCommand::Revoke { .. })          => row!(Operator, [Accepted], Change "RevokeKey"),
             Keys(KeyCommand::SetRetryIds { .. })     => row!(Operator, [Accepted], Change "UpdateKey"),
             Keys(KeyCommand::List)                   => row!(Operator, [KeyInfos], Never),
+            Keys(KeyCommand::LastUses)               => row!(Operator, [LastUses], Never),
+            Keys(KeyCommand::Used(_))                => row!(KEY_USES, [Accepted], Never),
             Keys(KeyCommand::Fetch { .. })           => row!(SECRETS,  [Keys | Access], Never),
             Access(command) => match **command {
                 Acc::List(_) | Acc::Sources

@@ -10,6 +10,7 @@ use forebay_core::random;
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableSettings;
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 
 use super::security::audit::Auditing;
 use super::{Begin, Chosen, Order, Topology, TopologyNode, Write, items, system_key};
@@ -45,6 +46,11 @@ impl Context {
 
     pub(super) fn unix_millis(&self, at: Nanos) -> u64 {
         self.unix_millis_at_zero + at.0 / Nanos::PER_MILLI
+    }
+
+    /// The active cluster version. A standalone node has the newest.
+    pub(super) fn version(&self) -> ClusterVersion {
+        self.topology.as_ref().map_or(ClusterVersion::NEWEST, |it| it.version)
     }
 
     /// The nodes in the node list, without those that were removed from the cluster.

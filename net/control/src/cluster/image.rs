@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use forebay_core::admission::{Quota, QuotaId};
 use forebay_core::archive::{ClusterArchive, retired_name};
 use forebay_core::ids::TableId;
 use forebay_core::key::{KeyBuf, KeyRef};
@@ -11,7 +12,9 @@ use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableSettings};
 
-use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHTS_KEY};
+use super::items::{
+    self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, QUOTAS_KEY, REGIONS_KEY, RIGHTS_KEY,
+};
 use crate::audit::Record;
 use crate::rights::Policy;
 
@@ -60,6 +63,8 @@ pub struct CatalogImage {
     pub archive: Option<ClusterArchive>,
     /// The access rights that are granted to the holders of TLS certificates.
     pub policy: Policy,
+    /// The operator's quotas.
+    pub quotas: Vec<(QuotaId, Quota)>,
 }
 
 impl CatalogImage {
@@ -107,6 +112,7 @@ impl CatalogImage {
             Known::Partition(it) => self.partitions.entry(it.table).or_default().push(it),
             Known::Archive(archive) => self.archive = Some(archive),
             Known::Policy(policy) => self.policy = policy,
+            Known::Quotas(quotas) => self.quotas = quotas,
             _ => {}
         }
         Some(())
@@ -140,6 +146,10 @@ impl CatalogImage {
         add(
             RIGHTS_KEY,
             items::json_item(RIGHTS_KEY, &self.policy).filter(|_| self.policy.revision > 0),
+        );
+        add(
+            QUOTAS_KEY,
+            items::json_item(QUOTAS_KEY, &self.quotas).filter(|_| !self.quotas.is_empty()),
         );
         rows
     }

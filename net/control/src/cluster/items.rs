@@ -15,6 +15,8 @@
 //! | `/holds` | | `json`: the [holds](Hold) of unfinished backups and exports. Since cluster version 16 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13 |
+//! | `/quotas` | | `json`: pairs of an id and a [`Quota`](forebay_core::admission::Quota). Since version 18 |
+//! | `/key_uses` | the access key's id | `json`: that id, and the key's last use in Unix seconds. Since version 18 |
 //! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`]. Since version 13 |
 //!
 //! The *cluster key* is the key with which the cluster encrypts stored secrets. Once the item `/keys` names a cluster
@@ -52,6 +54,7 @@ use crate::cluster::archive::protocol::{ClusterArchive, Hold, retired_name};
 use crate::cluster::regions::pairings::Pairings;
 use crate::cluster::security::keys::AccessKeys;
 use crate::cluster::tables::catalog::Partitions;
+use crate::cluster::tables::quotas::QuotaList;
 use crate::rights::Policy;
 
 /// Key of the list of nodes.
@@ -76,6 +79,10 @@ pub(super) const HOLDS_KEY: &str = "/holds";
 pub(super) const REGIONS_KEY: &str = "/regions";
 /// Key of the policy that restricts and revokes certificates.
 pub(super) const RIGHTS_KEY: &str = "/rights";
+/// Key of the quotas.
+pub(super) const QUOTAS_KEY: &str = "/quotas";
+/// Partition key of the access keys' last uses.
+pub(super) const KEY_USES_KEY: &str = "/key_uses";
 /// Partition key of the audit records.
 pub(super) const AUDIT_KEY: &str = "/audit";
 const PARTITIONS_KEY: &str = "/partitions/";
@@ -114,6 +121,13 @@ pub(super) fn access_key(name: &str) -> KeyBuf {
     let mut key = KeyBuf::new();
     let name = &name.as_bytes()[..name.len().min(forebay_core::limits::SORT_KEY_BYTES_MAX)];
     key.set(&SEED, ACCESS_KEY.as_bytes(), name).expect("both are short");
+    key
+}
+
+/// The key of the item with the last use of the access key `id`.
+pub(super) fn key_use_key(id: &str) -> KeyBuf {
+    let mut key = KeyBuf::new();
+    key.set(&SEED, KEY_USES_KEY.as_bytes(), id.as_bytes()).expect("both are short");
     key
 }
 
@@ -213,6 +227,10 @@ pub enum Known {
     Pairings(Pairings),
     /// The access rights that are granted to the holders of TLS certificates.
     Policy(Policy),
+    /// The quotas.
+    Quotas(QuotaList),
+    /// An access key's id, and its last use in Unix seconds.
+    KeyUse(String, u64),
     /// A record of the audit log.
     Audit(Record),
     /// A table's name, key schema and status. The table's partitions are stored in separate items.
@@ -264,6 +282,12 @@ pub fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(RIGHTS_KEY.as_bytes()) {
         return read_json(item).map(Known::Policy);
     }
+    if name == Some(QUOTAS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Quotas);
+    }
+    if name == Some(KEY_USES_KEY.as_bytes()) {
+        return read_json(item).map(|(id, unix_seconds)| Known::KeyUse(id, unix_seconds));
+    }
     if name == Some(AUDIT_KEY.as_bytes()) {
         return read_json(item).map(Known::Audit);
     }
@@ -293,6 +317,8 @@ pub fn read_tables<'a>(items: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec
             | Known::Access(_)
             | Known::Pairings(_)
             | Known::Policy(_)
+            | Known::Quotas(_)
+            | Known::KeyUse(..)
             | Known::Audit(_)
             | Known::Archived(_)
             | Known::Holds(_)

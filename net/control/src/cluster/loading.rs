@@ -95,6 +95,8 @@ impl SystemState {
             Known::Archived(archived) => self.archiving.archived = archived,
             Known::Holds(holds) => self.archiving.holds.all = holds,
             Known::Policy(policy) => self.credentials.policy = policy.into(),
+            Known::Quotas(quotas) => self.catalog.quotas = quotas,
+            Known::KeyUse(id, unix_seconds) => self.key_uses.load(id, unix_seconds),
             Known::Audit(record) => self.context.audit.load_filed(&record),
             Known::Table(record) => {
                 loading.tables.insert(record.id, (record, settings()?, malformed.item, false));
@@ -133,6 +135,10 @@ impl SystemState {
                     self.context.free_name(id, &name, Chosen::Retired(id));
                 }
                 self.loading = None;
+                // An index may have been loaded before the table whose name decides its quota.
+                if !self.catalog.quotas.is_empty() {
+                    self.notices.begin_all();
+                }
                 self.context.file_carried();
                 leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
                 return Ok(true);
@@ -143,12 +149,10 @@ impl SystemState {
             }
             let is_standalone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
             let (status, founded) = (record.status, record.founded || is_standalone);
-            if crate::cluster::tables::capacity::has_notice(&record, &settings) {
-                self.notices.begin(id, now);
-            }
             self.deriving.note(id, &settings);
             self.kept_streams.insert(id, &settings);
             self.catalog.insert(Table { record, settings, partitions, logged: status });
+            self.notices.begin_if_needed(&self.catalog, id, now);
             if is_inline {
                 self.migrate(id);
             }

@@ -11,7 +11,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `tables` | the catalog of tables and partitions; table creation, deletion, settings, indexes, streams, splits |
+//! | `tables` | the catalog of tables and partitions; table creation, deletion, settings, indexes, streams, splits, quotas |
 //! | `nodes` | the node list and its valid changes: addresses, drains, shard counts, maintenance |
 //! | `placement` | which members each group should have |
 //! | `balance` | where to move replicas and leaders |
@@ -166,6 +166,8 @@ pub enum Chosen {
     Members(GroupId, forebay_core::ids::Slot, u64),
     /// The table's capacity or settings are stored.
     Capacity(TableId),
+    /// The quotas are stored.
+    Quotas,
 }
 
 /// An instruction from the system group's leader to a shard. In each variant, `to` is the receiving shard.
@@ -278,6 +280,10 @@ pub struct SystemState {
     /// Table creations and deletions that wait for shards.
     pub changes: Changes,
     notices: CapacityNotices,
+    /// How much of each quota is used.
+    pub quota_accounts: tables::quotas::QuotaAccounts,
+    /// When each access key was last used.
+    pub key_uses: security::key_uses::KeyUses,
     leftovers: Leftovers,
 }
 
@@ -301,6 +307,8 @@ impl SystemState {
             creations: Creations::default(),
             changes: Changes::default(),
             notices: CapacityNotices::default(),
+            quota_accounts: Default::default(),
+            key_uses: Default::default(),
             leftovers: Leftovers::default(),
         };
         if let Some(topology) = begin.topology {

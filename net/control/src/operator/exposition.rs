@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use super::pages::{Family, Labelled, RoleSource};
 use super::server::ControlCounters;
 use crate::link::{hello_refusal_names, link_refusal_names};
-use crate::metrics::{Counter, LatencySum, ShardMetrics, ShardPhase};
+use crate::metrics::{Counter, LatencySum, ShardMetrics, ShardPhase, TableUsage};
 use crate::tls::{NodeTls, TlsRefusal};
 
 /// The content type of `/metrics`.
@@ -58,6 +58,8 @@ impl Collector for Scrape {
             self.encode_latencies(&mut encoder)?;
             let tables = TableCounts::sum(self.shards.iter().map(|metrics| &metrics.tables));
             encode_families("shard", &[Family::of_tables(&tables)], &mut encoder)?;
+            let usage = TableUsage::sum(self.shards.iter().map(|metrics| &metrics.usage));
+            encode_families("shard", &Family::of_usage(&usage), &mut encoder)?;
         }
         for role in &self.roles {
             encode_families(role.role(), &role.metrics(), &mut encoder)?;
@@ -320,6 +322,13 @@ static COMMIT: OnceLock<&str> = OnceLock::new();
 /// that a new commit does not force this library to be recompiled.
 pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
+}
+
+/// The version of this binary, with its commit if that is known.
+#[must_use]
+pub fn release() -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    COMMIT.get().map_or(version.to_owned(), |commit| format!("{version} ({commit})"))
 }
 
 /// Returns its argument. It only pins the type to the trait bound that `encode_info` needs.

@@ -36,7 +36,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
-pub use exposition::set_commit;
+pub use exposition::{release, set_commit};
 pub use pages::{Family, Labelled, RoleSource};
 pub use server::{
     ClusterPage, ControlConfig, ControlCounters, ControlError, ControlServer, Overview, Readiness,

@@ -18,6 +18,7 @@ use super::server::{ControlCounters, Readiness, json};
 use super::status::{Health, NodeStatus};
 use super::{ControlSource, boottime_nanos, exposition};
 use crate::admin::TableHeat;
+use crate::metrics::Usage;
 use crate::tls::NodeTls;
 
 /// One sample of a metric of a router, a MemDS server or a GAC server: a value with its labels.
@@ -62,6 +63,37 @@ pub struct Family {
 }
 
 impl Family {
+    /// The metric families of each table's usage.
+    pub(super) fn of_usage(usage: &BTreeMap<(String, &'static str), Usage>) -> [Family; 3] {
+        let family = |name, help, is_counter, value: fn(&Usage) -> Option<u64>| {
+            let values = usage.iter().filter_map(|((table, part), usage)| {
+                let labels = vec![("table", table.clone()), ("part", (*part).to_owned())];
+                Some(Labelled { labels, value: value(usage)? })
+            });
+            Family { name, help, is_counter, values: values.collect() }
+        };
+        [
+            family(
+                "table_consumed_read_half_units",
+                "Capacity used by reads of a table, its indexes or its stream, in half units",
+                true,
+                |it| Some(it.read_half_units),
+            ),
+            family(
+                "table_consumed_write_units",
+                "Capacity used by writes to a table, its indexes or its stream, in units",
+                true,
+                |it| Some(it.write_units),
+            ),
+            family(
+                "table_stored_bytes",
+                "Bytes of keys and items in the partitions that the node leads, as of their last checkpoints",
+                false,
+                |it| it.stored_bytes,
+            ),
+        ]
+    }
+
     /// The metric family that counts a server's responses for each table.
     pub fn of_tables(tables: &TableCounts) -> Family {
         let values = |(table, counts)| Labelled::of_requests(&[("table", table)], &counts);

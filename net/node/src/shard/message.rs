@@ -9,6 +9,7 @@ use forebay_core::table::TableDescription;
 
 use crate::audit::Record;
 use crate::cluster::{CapacityNotice, Topology};
+use crate::quotas::{QuotaStates, UsageReport};
 use crate::rights::Policy;
 
 /// A message to another shard of the node.
@@ -103,6 +104,15 @@ pub enum ShardMessage {
         /// The capacity.
         notice: CapacityNotice,
     },
+    /// The sizes of the sender's partitions that are under quotas.
+    Usage {
+        /// The report.
+        report: UsageReport,
+        /// The shard that gets the response.
+        from: Peer,
+    },
+    /// The response to [`ShardMessage::Usage`].
+    QuotaStates(QuotaStates),
     /// Append these records to the audit log.
     Audit {
         /// The batch's id.

@@ -172,11 +172,18 @@ impl Shard {
         let audit_at = self.control.send_records(&mut self.groups, &mut self.requests, now);
         let system_at = self.control.run_system(&mut self.groups, &mut self.requests, now);
         let drops_at = self.control.confirm_drops(&mut self.groups, &mut self.requests, now);
+        self.control.report_usage(
+            &mut self.groups,
+            &mut self.requests,
+            &mut self.items.metering,
+            now,
+        );
         self.apply_capacities();
+        let usage_at = self.items.metering.quotas.report_at();
         let warm_at = self.items.metering.warm.run(&mut self.groups, now);
         let relay_at =
             self.control.relay.run(&self.control.system, &self.groups, &mut self.requests, now);
-        earliest([partitions_at, system_at, drops_at, warm_at, relay_at, audit_at])
+        earliest([partitions_at, system_at, drops_at, warm_at, relay_at, audit_at, usage_at])
     }
 
     /// Replaces lost replicas, reports loads, and starts and reports splits.
@@ -196,10 +203,14 @@ impl Shard {
         earliest([heal_at, split_at, report_at, closed_at])
     }
 
-    /// Passes the capacity changes that the control plane has received to admission control.
+    /// Passes the changes of capacities and quotas that the control plane has received to admission control.
     pub(super) fn apply_capacities(&mut self) {
         for (table, notice) in self.control.capacities.drain(..) {
             self.items.metering.set_capacity(&self.groups, table, notice);
+        }
+        if let Some(states) = self.control.quota_states.take() {
+            let metering = &mut self.items.metering;
+            metering.quotas.apply(&mut metering.admission, &mut self.groups, states);
         }
     }
 

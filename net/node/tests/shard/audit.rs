@@ -33,14 +33,14 @@ fn records(sim: &mut Sim, log: Log) -> Vec<Record> {
     all
 }
 
-fn lines(sim: &mut Sim, log: Log) -> Vec<String> {
+pub(crate) fn lines(sim: &mut Sim, log: Log) -> Vec<String> {
     let line = |it: &Record| {
         format!("{} {:?} {} {}{}", it.sender.identity, it.outcome, it.action, it.table, it.detail)
     };
     records(sim, log).iter().map(line).collect()
 }
 
-fn pass_seconds(sim: &mut Sim, seconds: u64) {
+pub(crate) fn pass_seconds(sim: &mut Sim, seconds: u64) {
     for _ in 0..10 * seconds {
         sim.now = sim.now + 100 * Nanos::PER_MILLI;
         sim.steps(10);

@@ -21,6 +21,7 @@
 //! | `routes` | MemDS servers hear what a shard leads |
 //! | `restores` | closed tables, loads, and the relay of backup calls |
 //! | `metering` | capacity units, and tables' limits |
+//! | `quotas` | quotas of bytes and tables, an operator's limit, and each table's usage |
 //! | `fair` | tables that share a full shard |
 //! | `overload` | which writes an overloaded shard refuses |
 //! | `slices`, `lists` | turns and messages are bounded |
@@ -52,6 +53,7 @@ mod moves;
 mod operations;
 mod overload;
 mod packed;
+mod quotas;
 mod refusals;
 mod released_phrases;
 mod replies;

@@ -18,8 +18,8 @@ use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
     ArchivedBatchGetReply, ArchivedBatchGetRequest, ArchivedBatchWriteReply,
     ArchivedBatchWriteRequest, ArchivedEventual, ArchivedLagging, BatchGetReply, BatchGetRequest,
-    BatchOperation, BatchWriteReply, BatchWriteRequest, EVENTUAL_VERSION, ErrorCode, Eventual,
-    Kind, Lag, Lagging,
+    BatchOperation, BatchWriteReply, BatchWriteRequest, EVENTUAL_VERSION, ErrorCause, ErrorCode,
+    Eventual, Kind, Lag, Lagging,
 };
 use rkyv::Serialize;
 use rkyv::rancor::Failure;
@@ -189,6 +189,14 @@ impl Batch {
         is_eventual: bool,
     ) -> Result<(Kind, SendBuf), RouterRefusal> {
         if !reads {
+            // An outcome has no message, so a batch that its quota has refused entirely fails as a whole.
+            let is_refused = |it: &Outcome| matches!(it, Outcome::Written(code) if *code == ErrorCode::InvalidRequest as u16);
+            if let Some(refusal) =
+                self.refusal.take_if(|it| it.detail.cause == ErrorCause::QuotaExceeded)
+                && self.outcomes.iter().all(is_refused)
+            {
+                return Err(refusal);
+            }
             let code = |outcome: &Outcome| match outcome {
                 Outcome::Written(code) => *code,
                 _ => ErrorCode::NotLeader as u16,

@@ -192,7 +192,12 @@ impl Router {
             return;
         }
         self.senders.report_at = self.now + REPORT_NANOS;
-        let command = AdminCommand::Audit(AuditCommand::Report(self.senders.denials.take()));
+        let denials = self.senders.denials.take();
+        self.report_to_system(&AdminCommand::Audit(AuditCommand::Report(denials)));
+    }
+
+    /// Sends a command to the system group's leader, and ignores the response.
+    pub(super) fn report_to_system(&mut self, command: &AdminCommand) {
         let caller = Caller {
             origin: Origin::Detached,
             conn: ConnId { slot: u32::MAX, generation: 0 },

@@ -120,8 +120,11 @@ impl Catalog {
                     for index in features.indexes.iter_mut().filter(|index| is_global(index)) {
                         index.declared_capacity = capacity;
                     }
+                    // **Rule (operator's limit).**
+                    let limit = definition.settings.operator_limit(definition.record.capacity);
                     definition.settings.declared_capacity = capacity;
-                    definition.record.capacity = capacity.filter(|_| enforce_capacity);
+                    definition.record.capacity = limit.or(capacity.filter(|_| enforce_capacity));
+                    definition.settings.note_limit(definition.record.capacity, limit.is_some());
                 }
                 let billing = definition.settings.declared_capacity.or(definition.record.capacity);
                 let is_provisioned = matches!(billing, Some(Capacity::Provisioned { .. }));

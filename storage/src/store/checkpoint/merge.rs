@@ -159,7 +159,8 @@ impl Merger {
         let is_standalone = groups.is_standalone();
         for (group, state) in groups.iter_mut() {
             if std::mem::take(&mut state.changed) {
-                state.frozen_slot = state.applied_slot();
+                (state.frozen_slot, state.written.frozen) =
+                    (state.applied_slot(), state.written.applied);
                 if let Some(member) = &mut state.member {
                     member.freeze();
                     // **Rule (trimming).** In a group of one, this checkpoint is enough. If the entries went only
@@ -336,7 +337,7 @@ impl Merger {
     /// Stores the group's merged tree.
     fn merged(&mut self, part: Part, tree: TreeRef, groups: &mut Groups) {
         let state = groups.get_mut(part.group);
-        state.tree = tree;
+        (state.tree, state.written.merged) = (tree, state.written.frozen);
         state.is_upper_half &= !part.cuts;
         // A group that was split again since the freeze still shares its tree.
         let is_whole = state.lineage == state.frozen_lineage;

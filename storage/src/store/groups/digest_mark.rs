@@ -112,7 +112,7 @@ impl DigestMark {
     }
 }
 
-/// Applies a row of a chosen entry to the group with this id and lineage.
+/// Applies a row of a chosen entry to the group with this id and lineage. Returns the bytes of its key and item.
 #[inline]
 pub(in crate::store) fn apply_row(
     overlay: &mut Overlay,
@@ -120,18 +120,20 @@ pub(in crate::store) fn apply_row(
     mark: Option<&mut DigestMark>,
     staged: Staged,
     hash: KeyHash,
-) {
+) -> u64 {
     let mark = mark.filter(|mark| !mark.frozen);
     let EntryRef { group: number, key, item, slot } = overlay.staged(staged);
+    let bytes = (key.len() + item.map_or(0, <[u8]>::len)) as u64;
     if let Some(trim) = Trim::of(Write { key, item }) {
         let (first, end) = own_part(trim, id, lineage);
         overlay.abandon(staged);
         let range = Trimmed { first: &first, end: &end, slot };
-        return overlay.trim(number, range, mark.map(|mark| mark.slot));
+        overlay.trim(number, range, mark.map(|mark| mark.slot));
+        return bytes;
     }
     let Some(mark) = mark else {
         overlay.apply(staged, hash);
-        return;
+        return bytes;
     };
     // The key leaves a trimmed range, so a delete must record since when it was absent.
     let trimmed = overlay.active_trim(number, key).map(|range| (range.slot, key.to_vec()));
@@ -143,6 +145,7 @@ pub(in crate::store) fn apply_row(
             mark.correction += digest_of(&covered);
         }
     }
+    bytes
 }
 
 /// The trimmed keys that the group owns. The other half of a split shares its overlay on some replicas only.
@@ -158,14 +161,16 @@ fn own_part(trim: Trim<'_>, id: GroupId, lineage: Option<&Lineage>) -> (Vec<u8>,
 impl Groups {
     /// [`apply_row`] in recovery, where no digest is requested.
     pub(in crate::store) fn replay_row(
-        &self,
+        &mut self,
         group: GroupOrdinal,
         staged: Staged,
         hash: KeyHash,
         overlay: &mut Overlay,
     ) {
-        let state = self.get(group);
-        apply_row(overlay, (state.id, state.lineage.as_deref()), None, staged, hash);
+        let (state, is_reserved) =
+            (self.get_mut(group), rows::is_reserved(overlay.staged(staged).key));
+        let bytes = apply_row(overlay, (state.id, state.lineage.as_deref()), None, staged, hash);
+        state.written.applied += if is_reserved { 0 } else { bytes };
     }
 
     /// See [`Store::request_digest`](crate::store::Store::request_digest).

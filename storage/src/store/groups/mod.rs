@@ -94,6 +94,7 @@ pub(super) struct GroupState {
     /// It has applied or received [reserved rows](forebay_core::changes::rows).
     pub(super) has_reserved: bool,
     pub(super) tenant: Tenant,
+    pub(super) written: WrittenBytes,
     /// The last search in its change log.
     pub(super) search: Option<Box<Search>>,
     /// The parent whose tree a checkpoint was merging when this group split off. This group gets the merged
@@ -101,6 +102,15 @@ pub(super) struct GroupState {
     pub(super) tree_of: Option<GroupOrdinal>,
     /// The record of its creation by a split, until that is appended to the WAL.
     pub(super) birth: Option<Box<Birth>>,
+}
+
+/// The bytes of a group's applied writes since the store was opened, without reserved rows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WrittenBytes {
+    pub(super) applied: u64,
+    /// The part of them up to the last freeze, and up to the last finished merge.
+    pub(super) frozen: u64,
+    pub(super) merged: u64,
 }
 
 /// The groups of one shard.
@@ -284,6 +294,22 @@ impl Groups {
     #[must_use]
     pub fn applied_slot(&self, group: GroupOrdinal) -> Slot {
         self.get(group).applied_slot()
+    }
+
+    /// The bytes of the keys and items in the group's tree. The halves of a split share one tree until the next
+    /// checkpoint, and each counts half of it.
+    #[must_use]
+    pub fn stored_bytes(&self, group: GroupOrdinal) -> u64 {
+        let state = self.get(group);
+        state.tree.totals().bytes >> u32::from(state.sharing == TreeSharing::Shared)
+    }
+
+    /// The bytes of the group's writes that are not in its tree yet. Each counts in full, whatever it replaces, and a
+    /// delete counts its key.
+    #[must_use]
+    pub fn unmerged_bytes(&self, group: GroupOrdinal) -> u64 {
+        let written = self.get(group).written;
+        written.applied - written.merged
     }
 
     /// One group's figures.
@@ -605,6 +631,7 @@ impl GroupState {
             is_upper_half: false,
             has_reserved: false,
             tenant: Tenant::default(),
+            written: WrittenBytes::default(),
             search: None,
             tree_of: None,
             birth: None,
@@ -643,6 +670,7 @@ impl GroupState {
             is_upper_half: false,
             has_reserved,
             tenant: Tenant::default(),
+            written: WrittenBytes::default(),
             search: None,
             tree_of: None,
             birth: None,

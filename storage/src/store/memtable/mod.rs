@@ -294,7 +294,8 @@ impl Memtable {
             state.has_reserved |= is_reserved;
             self.overlay.set_slot(staged, slot);
             let owner = (state.id, state.lineage.as_deref());
-            apply_row(&mut self.overlay, owner, mark.as_deref_mut(), staged, hash);
+            let bytes = apply_row(&mut self.overlay, owner, mark.as_deref_mut(), staged, hash);
+            state.written.applied += if is_reserved { 0 } else { bytes };
         }
         state.changed = true;
     }
@@ -377,13 +378,9 @@ impl Memtable {
                         rebuild.note_written(Write { key, item }, hash);
                     }
                     let mark = member.digest_mark.as_mut();
-                    apply_row(
-                        &mut self.overlay,
-                        (id, state.lineage.as_deref()),
-                        mark,
-                        staged,
-                        hash,
-                    );
+                    let owner = (id, state.lineage.as_deref());
+                    let bytes = apply_row(&mut self.overlay, owner, mark, staged, hash);
+                    state.written.applied += if is_reserved { 0 } else { bytes };
                 } else {
                     self.overlay.abandon(staged);
                     pages.space_mut().give_back(runs);

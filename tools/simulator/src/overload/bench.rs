@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use forebay_archive::{LocalBoxFuture, Runtime};
 use forebay_core::changes::QueueStatus;
-use forebay_core::message::CreateTableRequest;
+use forebay_core::message::{AdminRequest, CreateTableRequest};
 use forebay_core::table::{Features, Index, KeySchema, KeyType, Projected, from_json};
 use forebay_core::time::Nanos;
+use forebay_net::admin::AdminCommand;
 use forebay_net::machine::Machine;
 use forebay_net::metrics::ShardMetrics;
 use forebay_router::router::{DynamoDbConfig, Router, RouterContext, RouterMetrics};
@@ -75,6 +76,8 @@ pub(super) struct Slowdowns {
 #[derive(Default)]
 pub(super) struct Desk {
     pub(super) wants_index: bool,
+    /// The operator sends it until a node has responded.
+    pub(super) command: Option<AdminCommand>,
     /// Of the partitions of [`TABLE`], once both tables exist.
     pub(super) statuses: Option<Vec<QueueStatus>>,
 }
@@ -159,6 +162,12 @@ async fn operate(auditor: Auditor, desk: Rc<RefCell<Desk>>) {
     loop {
         if std::mem::take(&mut desk.borrow_mut().wants_index) {
             auditor.until("the index", async || auditor.configure(&table, &features).await).await;
+        }
+        let command = desk.borrow().command.as_ref().map(AdminCommand::to_json);
+        if let Some((command, leader)) = command.zip(auditor.0.system_leader())
+            && auditor.0.send(leader, &AdminRequest { command: &command }).await.is_ok()
+        {
+            desk.borrow_mut().command = None;
         }
         if let Some(partitions) = auditor.partitions(table.id.0).await {
             let statuses = partitions.iter().filter_map(|(_, it)| it.status.as_ref());
@@ -281,6 +290,10 @@ impl Bench {
 
     pub(super) fn kill_router(&mut self, number: usize) {
         self.world.kill_role(self.routers[number].0);
+    }
+
+    pub(super) fn kill_gac_server(&mut self, number: usize) {
+        self.world.kill_role(MEMDS_AND_GAC.start + 2 + number);
     }
 
     /// Stops all servers for so long, as SIGSTOP would. The applications go on.

@@ -10,6 +10,7 @@
 //! | `limits` | scenarios in which a device, a shard's CPU, a follower or an index is the limit |
 //! | `door` | scenarios of a router's connections and CPU time |
 //! | `tests` | a backfill and a table's own limit, with free CPU time |
+//! | `quotas` | tables that share a quota of units |
 //! | `bench` | the cluster and its operator |
 //! | `cpu`, `device`, `https` | the costs of turns, disk operations and handshakes |
 //! | `load`, `clients` | what applications ask for, and how their SDK sends it |
@@ -24,6 +25,7 @@ mod door;
 mod https;
 mod limits;
 mod load;
+mod quotas;
 mod scenario;
 mod tests;
 

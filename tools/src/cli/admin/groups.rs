@@ -352,6 +352,7 @@ mod tests {
             |shard: u32| (shard, (shard / SHARDS_PER_NODE) as u16 + 1, "storage".to_owned());
         GroupDescription {
             group: 7,
+            bytes: Default::default(),
             table: Some("shop".to_owned()),
             member: 1,
             keeps: "storage".to_owned(),

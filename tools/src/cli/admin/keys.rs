@@ -78,7 +78,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// List the keys with their rights and policies, without secrets
+    /// List the keys with their last use, rights and policies, without secrets
     List {
         /// Print JSON
         #[arg(long)]
@@ -156,9 +156,18 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         }
         Command::List { json } => {
             let access = policies::read_list(&policies::connect(connection)?)?;
+            // A leader of release 0.5.0 does not know the command.
+            let last_uses = match cluster.ask(&AdminCommand::Keys(KeyCommand::LastUses)) {
+                Ok((_, AdminAnswer::LastUses(uses))) => uses,
+                _ => {
+                    console::note("the cluster has not reported the keys' last uses");
+                    Default::default()
+                }
+            };
             let keys = Vec::from_iter(list(&cluster)?.into_iter().map(|info| {
                 let grants = access.get(&format!("key/{}", info.id)).and_then(Entry::grants);
-                Listed { info, grants: grants.cloned().unwrap_or_default() }
+                let last_used_unix_seconds = last_uses.get(&info.id).copied();
+                Listed { info, last_used_unix_seconds, grants: grants.cloned().unwrap_or_default() }
             }));
             console::print_listing(*json, &keys, || table(&keys));
         }
@@ -253,6 +262,7 @@ fn credentials(key: &AccessKey, json: bool) -> String {
 struct Listed {
     #[serde(flatten)]
     info: KeyInfo,
+    last_used_unix_seconds: Option<u64>,
     #[serde(flatten)]
     grants: Grants,
 }
@@ -262,10 +272,10 @@ fn table(keys: &[Listed]) -> String {
         return "no access keys; `forebay admin keys create` makes one\n".to_owned();
     }
     let width = keys.iter().map(|key| key.info.name.len()).fold("name".len(), usize::max);
-    let line = |name: &str, id: &str, created: &str, rights: &str| {
-        format!("{name:width$}  {id:20}  {created:20}  {rights}\n")
+    let line = |name: &str, id: &str, created: &str, used: &str, rights: &str| {
+        format!("{name:width$}  {id:20}  {created:20}  {used:20}  {rights}\n")
     };
-    let row = |Listed { info, grants }: &Listed| {
+    let row = |Listed { info, last_used_unix_seconds, grants }: &Listed| {
         let KeyInfo { id, name, created_unix_seconds, rights, retry_ids } = info;
         let parts =
             [rights.to_string(), grants.to_string()].into_iter().filter(|it| !it.is_empty());
@@ -273,7 +283,8 @@ fn table(keys: &[Listed]) -> String {
             (rights, RetryIds::Auto) => rights,
             (rights, _) => format!("{rights} (retry ids {})", retry_ids.name()),
         };
-        line(name, id, &calendar::utc(*created_unix_seconds), &rights)
+        let used = last_used_unix_seconds.map_or("-".to_owned(), calendar::utc);
+        line(name, id, &calendar::utc(*created_unix_seconds), &used, &rights)
     };
-    line("name", "id", "created", "rights") + &keys.iter().map(row).collect::<String>()
+    line("name", "id", "created", "last used", "rights") + &keys.iter().map(row).collect::<String>()
 }

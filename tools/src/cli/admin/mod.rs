@@ -8,7 +8,7 @@
 //! | `accept_time` | `accept-time` |
 //! | `id` | the cluster's id |
 //! | `routes`, `split` | `routes`; `split` |
-//! | `table`, `heat` | a table's capacity; its load |
+//! | `table`, `quota`, `heat` | a table's capacity; limits for groups of tables; a table's load |
 //! | `rebuild_index`, `replace_transactions` | `rebuild-index`; `replace-transactions` |
 //! | `drain`, `maintenance`, `can_stop` | `drain`, `moves`; `maintenance`; `can-stop` |
 //! | `leadership` | `lease`, `leading-zones` |
@@ -34,6 +34,7 @@ mod leadership;
 mod maintenance;
 mod nodes;
 mod policies;
+mod quota;
 mod rebuild_index;
 mod recover;
 mod regions;
@@ -61,7 +62,7 @@ pub(crate) const GROUPS: &Groups = &[
         "Maintain and upgrade",
         &["can-stop", "maintenance", "move-leader", "accept-time", "finish-upgrade"],
     ),
-    ("Tables and regions", &["table", "split", "rebuild-index", "regions"]),
+    ("Tables and regions", &["table", "quota", "split", "rebuild-index", "regions"]),
     ("Zones far apart", &["leading-zones", "lease"]),
     ("Security", &["keys", "policies", "roles", "issuers", "rights", "end-plain-text"]),
     ("After a loss", &["serve-alone", "recover", "replace-transactions"]),
@@ -137,7 +138,7 @@ const TABLE_EXAMPLES: &str = "Examples:
 Units are DynamoDB's. A read unit is one strongly consistent read of up to 4 KB, or two eventually consistent
 ones. A write unit is one write of up to 1 KB. Unused capacity is saved for bursts, for up to five minutes.
 By default a partition serves at most 3000 read and 1000 write units per second; the command splits the table
-if it needs more partitions.";
+if it needs more partitions. UpdateTable cannot change the limit.";
 
 const GROUPS_EXAMPLES: &str = "Examples:
   forebay admin groups
@@ -206,7 +207,7 @@ enum Command {
         #[arg(long, value_name = "NODE")]
         replace: Option<String>,
     },
-    /// List the cluster's nodes with their addresses, supported versions and reachability
+    /// List the cluster's nodes with their addresses, releases, bytes and reachability
     Nodes {
         /// Print JSON
         #[arg(long)]
@@ -303,6 +304,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    Quota(quota::Args),
     /// Show a table's load in the last second: units per partition, throttled requests and hot keys
     Heat {
         /// The table's name
@@ -374,6 +376,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::Table { table, wanted, json } => {
             table::run(connection.any_node(), table, *wanted, *json)
         }
+        Command::Quota(args) => quota::run(args, connection),
         Command::Heat { table, json } => heat::show(connection.any_node(), table, *json),
         Command::RebuildIndex { table, index } => {
             rebuild_index::run(connection.any_node(), table, index.as_deref())

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use forebay_core::calendar::utc;
 use forebay_core::plural::counted;
-use forebay_core::size::duration;
+use forebay_core::size::{ByteSize, duration};
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, NodeDescription, NodeSeen};
 use forebay_net::replication::{Cause, Topology, TopologyNode};
@@ -35,6 +35,8 @@ struct Line {
     struck_out: Option<SocketAddr>,
     /// The newest version that its binary supported at the last contact.
     version: Option<ClusterVersion>,
+    /// The version and commit of its binary. None if it is unreachable, or runs release 0.5.0.
+    release: Option<String>,
     /// How long the queried node has not heard from it; 0 while it is reachable.
     unreachable_millis: u64,
     /// Why it is stalled, if it is.
@@ -60,10 +62,16 @@ struct Roles {
     storage_members: u64,
     /// Members that keep the recent log only.
     log_members: u64,
+    /// Of its replicas' items, before compression.
+    bytes: Option<u64>,
     /// Groups that it leads.
     leads: u64,
     /// It leads the system group: it decides where members go.
     leads_system_group: bool,
+}
+
+fn add(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).reduce(|one, other| one + other)
 }
 
 impl Roles {
@@ -74,6 +82,7 @@ impl Roles {
                 "log" => roles.log_members += 1,
                 _ => roles.storage_members += 1,
             }
+            roles.bytes = add(roles.bytes, group.bytes);
             let leads = group.role == "leading";
             roles.leads += u64::from(leads);
             roles.leads_system_group |= leads && group.group == 0;
@@ -85,6 +94,7 @@ impl Roles {
         Roles {
             storage_members: self.storage_members + other.storage_members,
             log_members: self.log_members + other.log_members,
+            bytes: add(self.bytes, other.bytes),
             leads: self.leads + other.leads,
             leads_system_group: self.leads_system_group || other.leads_system_group,
         }
@@ -93,7 +103,7 @@ impl Roles {
 
 impl std::fmt::Display for Roles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Roles { storage_members, log_members, leads, leads_system_group } = self;
+        let Roles { storage_members, log_members, leads, leads_system_group, .. } = self;
         write!(f, "leads {}", counted(leads, "group"))?;
         if *leads_system_group {
             f.write_str(", including the system group")?;
@@ -123,6 +133,17 @@ fn roles(known: &NodeDescription, list: &Topology) -> Vec<Option<Roles>> {
     roles
 }
 
+/// Adds the release of each node that has responded.
+fn add_releases(lines: &mut [Line]) {
+    let mut running = Vec::from_iter(lines.iter_mut().filter(|it| it.roles.is_some()));
+    let addresses = Vec::from_iter(running.iter().map(|it| it.native[0]));
+    for (line, answer) in running.iter_mut().zip(ask_all(&addresses, &AdminCommand::Describe)) {
+        if let Ok(AdminAnswer::Node(node)) = answer {
+            line.release = Some(node.instance.release).filter(|it| !it.is_empty());
+        }
+    }
+}
+
 fn line(place: usize, node: &TopologyNode, seen: Option<&NodeSeen>) -> Line {
     let seen = seen.copied().unwrap_or_default();
     let state = match (node.is_gone(), node.struck_out) {
@@ -140,6 +161,7 @@ fn line(place: usize, node: &TopologyNode, seen: Option<&NodeSeen>) -> Line {
         state,
         struck_out: node.struck_out,
         version: seen.shown,
+        release: None,
         unreachable_millis: seen.missed_millis,
         stall: seen.stall.map(|number| Cause::from_number(number).words("this node")),
         roles: None,
@@ -165,12 +187,16 @@ fn table(lines: &[Line], active: ClusterVersion) -> String {
     // The column exists only if a node has a name.
     let width = lines.iter().flat_map(|line| &line.host).map(|host| host.len().max(4) + 1).max();
     let host = |text: &str| width.map_or_else(String::new, |width| format!("{text:<width$}"));
+    let release_width =
+        lines.iter().flat_map(|it| &it.release).map(String::len).fold("release".len(), usize::max);
     let mut text = format!(
-        "{:<5} {:<22} {:<4} {:<7} {:<32} {}{}\n",
+        "{:<5} {:<22} {:<4} {:<7} {:<release_width$} {:<10} {:<32} {}{}\n",
         "index",
         "address",
         "az",
         "version",
+        "release",
+        "bytes",
         "node",
         host("host"),
         "state"
@@ -203,8 +229,13 @@ fn table(lines: &[Line], active: ClusterVersion) -> String {
         };
         let Line { place, az, node_id, .. } = line;
         let host = host(line.host.as_deref().unwrap_or("-"));
+        let release = line.release.as_deref().unwrap_or("?");
+        let bytes = line
+            .roles
+            .and_then(|it| it.bytes)
+            .map_or("?".to_owned(), |it| ByteSize(it).to_string());
         text.push_str(&format!(
-            "{place:<5} {at:<22} {az:<4} {version:<7} {node_id} {host}{state}\n"
+            "{place:<5} {at:<22} {az:<4} {version:<7} {release:<release_width$} {bytes:<10} {node_id} {host}{state}\n"
         ));
     }
     let newest = lines.iter().filter(|line| line.state == "member").map(|line| line.version).min();
@@ -229,6 +260,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
         let announced = maintenance.iter().find(|node| node.place == line.place);
         line.maintenance_seconds_left = announced.map(|node| node.seconds_left);
     }
+    add_releases(&mut lines);
     console::print_listing(json, &lines, || table(&lines, list.version));
     Ok(())
 }
@@ -271,14 +303,20 @@ mod tests {
         let pairs = list.nodes.iter().zip(&seen).enumerate();
         let mut lines: Vec<Line> =
             pairs.map(|(place, (node, seen))| line(place, node, Some(seen))).collect();
-        let roles =
-            Roles { storage_members: 2, log_members: 1, leads: 2, leads_system_group: true };
-        lines[0].roles = Some(roles);
+        let roles = Roles {
+            storage_members: 2,
+            log_members: 1,
+            bytes: Some(3 << 30),
+            leads: 2,
+            leads_system_group: true,
+        };
+        (lines[0].roles, lines[0].release) = (Some(roles), Some("0.6.0 (abc)".to_owned()));
         lines[2].maintenance_seconds_left = Some(90);
         let text = table(&lines, list.version);
         let leads = "up; leads 2 groups, including the system group; holds 3 replicas, 1 of them log replicas";
         for words in [
             "10.0.0.2:4700",
+            "0.6.0 (abc) 3 GiB ",
             "removed",
             "in maintenance for 1 min 30 s more; unreachable for 2.3 s, since 20",
             "finish-upgrade",

@@ -1,12 +1,17 @@
 //! `tables`: lists, creates, describes and deletes tables.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use forebay_core::admission::Quota;
 use forebay_core::calendar::utc;
+use forebay_core::size::ByteSize;
 use forebay_core::table::{DeletedBase, KeyAttribute, KeySchema, KeyType, TableDescription};
 use forebay_core::transaction::HOME_TABLE;
+use forebay_net::client::{Client, ClientError};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
+use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::{failed, finish};
@@ -14,8 +19,12 @@ use crate::cli::admin::standalone_partitions;
 use crate::cli::connection::Connection;
 use crate::cli::transfer::declared;
 
+/// Tables that are counted at once, and how long each of their partitions may take.
+const COUNTED_AT_ONCE: usize = 32;
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
 const EXAMPLES: &str = "Examples:
-  forebay tables                                        list the tables
+  forebay tables                                        list the tables with their items and bytes
   forebay tables create users --key name:S
   forebay tables create visits --key user:S --sort day:N
   forebay tables create --from template.yaml            with indexes, streams, TTL and items
@@ -37,7 +46,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the names of all tables
+    /// List only the names of all tables
     List {
         /// Print JSON
         #[arg(long)]
@@ -66,7 +75,7 @@ enum Command {
         #[arg(long, value_name = "NAME=VALUE", value_parser = declared::parameter, requires = "from")]
         parameter: Vec<(String, String)>,
     },
-    /// Show a table's key, status, partition count and creation time
+    /// Show a table's key, status, partition count, creation time and quota
     Describe {
         /// The table
         name: String,
@@ -115,11 +124,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     finish(async {
         let client = args.connection.connect().await?;
         match &args.command {
-            None | Some(Command::List { json: false }) if !args.json => {
+            None => list_with_totals(&client, args.json).await?,
+            Some(Command::List { json: false }) if !args.json => {
                 let names = client.list_tables().await.map_err(failed)?;
                 console::print(&names.into_iter().map(|name| name + "\n").collect::<String>());
             }
-            None | Some(Command::List { .. }) => {
+            Some(Command::List { .. }) => {
                 let names = client.list_tables().await.map_err(failed)?;
                 console::print_json(&Value::from_iter(
                     names.iter().map(|it| json!({ "name": it })),
@@ -134,7 +144,14 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Some(Command::Describe { name, json }) => {
                 let table = client.describe_table(name).await.map_err(failed)?;
                 let split = split_partitions(&args.connection, name).unwrap_or(0);
-                describe(name, &table, table.partitions.len().max(split), *json || args.json);
+                let quota = client.quota(name).await.map_err(failed)?;
+                describe(
+                    name,
+                    &table,
+                    table.partitions.len().max(split),
+                    quota,
+                    *json || args.json,
+                );
             }
             Some(Command::Delete { name, .. }) => {
                 let id = client.describe_table(name).await.map(|it| it.id.0);
@@ -159,18 +176,56 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     })
 }
 
-fn describe(name: &str, table: &TableDescription, partitions: usize, json: bool) {
+/// Lists the tables with their items and bytes. One that cannot be read is listed without them.
+async fn list_with_totals(client: &Client, json: bool) -> Result<(), Failure> {
+    let names = client.list_tables().await.map_err(failed)?;
+    let count = async |name: &String| -> Result<_, ClientError> {
+        client.table(name).await?.with_request_timeout(COUNT_TIMEOUT).totals().await
+    };
+    let totals: Vec<_> = stream::iter(&names).map(&count).buffered(COUNTED_AT_ONCE).collect().await;
+    let rows = || names.iter().zip(totals.iter().map(|it| it.as_ref().ok()));
+    let objects = rows().map(|(name, it)| json!({ "name": name, "items": it.map(|it| it.0), "bytes": it.map(|it| it.1) }));
+    console::print_listing(json, &Value::from_iter(objects), || {
+        let Some(width) = names.iter().map(|it| it.len().max("name".len())).max() else {
+            return String::new();
+        };
+        let line = |name: &str, items: &str, bytes: &str| {
+            format!("{name:width$}  {items:>13}  {bytes:>10}\n")
+        };
+        let lines = rows().map(|(name, totals)| match totals {
+            Some((items, bytes)) => line(name, &items.to_string(), &ByteSize(*bytes).to_string()),
+            None => line(name, "?", "?"),
+        });
+        line("name", "items", "bytes") + &String::from_iter(lines)
+    });
+    if let Some((name, error)) =
+        names.iter().zip(&totals).find_map(|(name, it)| Some((name, it.as_ref().err()?)))
+    {
+        console::note(&format!("table {name} was not counted: {error}"));
+    }
+    Ok(())
+}
+
+fn describe(
+    name: &str,
+    table: &TableDescription,
+    partitions: usize,
+    quota: Option<Quota>,
+    json: bool,
+) {
     let (key, sort) = (show(&table.schema.partition), table.schema.sort.as_ref().map(show));
     let (status, created) = (table.status.name(), utc(table.created_unix_millis / 1000));
     if json {
         return console::print_json(&json!({
             "name": name, "key": key, "sort_key": sort, "status": status, "partitions": partitions, "created": created,
+            "quota": quota,
         }));
     }
     console::print(&format!(
         "key         {key}\nsort key    {}\nstatus      {status}\npartitions  {partitions}\ncreated     {created}\n",
         sort.as_deref().unwrap_or("-"),
     ));
+    quota.into_iter().for_each(|it| console::print(&format!("quota       {it}\n")));
 }
 
 /// See [`standalone_partitions`]. With TLS, this needs the operator's certificate.

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use forebay_net::admin::{AdminAnswer, AdminCommand, MovesStatus, NodeDescription, NodeSeen};
 use forebay_net::http_client;
+use forebay_net::quotas::{QuotaCommand, QuotaUsage};
 use forebay_server::admin_client::survey::take_survey;
 use forebay_server::admin_client::{ask, describe, quorums, resolve};
 use forebay_server::exit::Failure;
@@ -25,6 +26,7 @@ pub(super) struct Facts {
     /// The partitions without a quorum, with advice. It is empty if there is none.
     pub(super) quorums: String,
     pub(super) moves: MovesStatus,
+    pub(super) quotas: Vec<QuotaUsage>,
     pub(super) jobs: Jobs,
 }
 
@@ -70,7 +72,15 @@ impl Facts {
         let best = nodes.iter().zip(&addresses).max_by_key(|(node, _)| reached(node));
         let (best, best_address) = best.expect("a survey has a node");
         let known = best.description.clone();
-        let moves = known.as_ref().and_then(ask_moves).unwrap_or_default();
+        let ask_leader = |command| ask_leader(known.as_ref()?, *best_address, &command);
+        let moves = match ask_leader(AdminCommand::Moves) {
+            Some(AdminAnswer::Moves(moves)) => moves,
+            _ => MovesStatus::default(),
+        };
+        let quotas = match ask_leader(AdminCommand::Quotas(QuotaCommand::List)) {
+            Some(AdminAnswer::Quotas(quotas)) => quotas,
+            _ => Vec::new(),
+        };
         let quorums = quorums::render(&quorums::unserved(*best_address));
         for (node, at) in nodes.iter_mut().zip(&addresses) {
             let place = known.as_ref().and_then(|known| place_of(known, at));
@@ -78,7 +88,7 @@ impl Facts {
         }
         survey.nodes.retain(|it| !it.is_down);
         let unix_seconds = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs());
-        Ok(Facts { unix_seconds, nodes, quorums, moves, jobs: Jobs::gather(&survey) })
+        Ok(Facts { unix_seconds, nodes, quorums, moves, quotas, jobs: Jobs::gather(&survey) })
     }
 }
 
@@ -88,13 +98,15 @@ fn place_of(known: &NodeDescription, address: &SocketAddr) -> Option<usize> {
     nodes.iter().position(|it| !it.is_gone() && it.native.first() == Some(address))
 }
 
-fn ask_moves(known: &NodeDescription) -> Option<MovesStatus> {
+/// Asks the system group's leader, which the node at `address` has named.
+fn ask_leader(
+    known: &NodeDescription,
+    address: SocketAddr,
+    command: &AdminCommand,
+) -> Option<AdminAnswer> {
+    let Some(list) = &known.topology else { return ask(address, command).ok() };
     let leader = known.system_leader.filter(|leader| !known.missed.contains(leader))?;
-    let address = known.topology.as_ref()?.native(forebay_core::liveness::Peer(leader))?;
-    match ask(address, &AdminCommand::Moves) {
-        Ok(AdminAnswer::Moves(moves)) => Some(moves),
-        _ => None,
-    }
+    ask(list.native(forebay_core::liveness::Peer(leader))?, command).ok()
 }
 
 impl Node {

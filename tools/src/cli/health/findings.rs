@@ -55,6 +55,7 @@ pub(super) enum Kind {
     Redundancy,
     Clock,
     Job,
+    Quota,
     /// A node could not be checked fully.
     Unchecked,
     #[serde(untagged)]
@@ -99,6 +100,16 @@ pub(super) fn of(facts: &Facts) -> Vec<Finding> {
     });
     let jobs = jobs.chain(facts.jobs.problems.iter().cloned());
     all.extend(jobs.map(|text| warning(Kind::Job, format!("{text}. See `forebay jobs`."))));
+    all.extend(facts.quotas.iter().filter(|it| it.is_full).map(|it| {
+        let advice = "Delete some of their items, or raise it with `forebay admin quota`.";
+        warning(
+            Kind::Quota,
+            format!(
+                "The quota {} is full, so its tables refuse Puts and Updates. {advice}",
+                it.quota.pattern
+            ),
+        )
+    }));
     all.sort_by_key(|it| (it.severity, it.kind));
     // Several nodes report the same slow node, or the same alarm.
     let mut known = std::collections::HashSet::new();

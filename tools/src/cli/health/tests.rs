@@ -49,6 +49,20 @@ fn a_healthy_cluster_gets_one_line() {
 }
 
 #[test]
+fn a_quota_is_a_warning_only_while_it_is_full() {
+    let quota =
+        forebay_core::admission::Quota { pattern: "shop-*".to_owned(), ..Default::default() };
+    let usage = |is_full| forebay_net::quotas::QuotaUsage {
+        quota: quota.clone(),
+        is_full,
+        ..Default::default()
+    };
+    assert!(lines(&Facts { quotas: vec![usage(false)], ..healthy(3) })[0].starts_with("OK"));
+    let facts = Facts { quotas: vec![usage(true)], ..healthy(3) };
+    assert!(lines(&facts)[0].starts_with("WARNING   The quota shop-* is full"));
+}
+
+#[test]
 fn dead_nodes_come_before_the_lost_quorum_and_do_not_crowd_it_out() {
     let mut facts = healthy(9);
     (4..9).for_each(|at| stop(&mut facts, at));

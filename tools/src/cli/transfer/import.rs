@@ -178,7 +178,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             settings::fit(&mut definition, &args.table, &schema, checked.expired);
             restore_settings(&runtime, &table, &definition)?;
             // Last, so that the capacity throttles neither the import nor the backfills.
-            restored = restore_capacity(args, definition.capacity);
+            restored = restore_capacity(args, &runtime, &table, &definition);
         }
         Some(definition) => {
             let (own, mut missing) =
@@ -263,11 +263,22 @@ pub(super) async fn delete(client: &Client, name: &str, created: TableId) -> boo
 }
 
 /// Gives the table that this import created the capacity of the exported one.
-fn restore_capacity(args: &Args, wanted: Capacity) -> Result<(), Failure> {
+fn restore_capacity(
+    args: &Args,
+    runtime: &Runtime,
+    table: &Table,
+    definition: &Definition,
+) -> Result<(), Failure> {
+    let wanted = definition.capacity;
     if wanted == Capacity::Unmetered {
         return Ok(());
     }
-    capacity::of(&args.connection, &args.table, Some(wanted)).map_err(|failure| {
+    // A declared capacity must not become an operator's limit, which UpdateTable could not change.
+    let restored = match definition.settings.declared_capacity == Some(wanted) {
+        true => runtime.block_on(settings::enforce_declared(table)),
+        false => capacity::of(&args.connection, &args.table, Some(wanted)).map(drop),
+    };
+    restored.map_err(|failure| {
         let message = format!(
             "all items are stored, but setting the capacity of table {} failed ({}). It was \
              {wanted}; to restore it, run `{}`",

@@ -118,6 +118,12 @@ pub(super) async fn restore(table: &Table, wanted: &TableSettings) -> Result<(),
     Ok(())
 }
 
+/// Makes the table's declared capacity the enforced one.
+pub(super) async fn enforce_declared(table: &Table) -> Result<(), Failure> {
+    let enforce = async || table.configure_with(true, |_, _| Ok(())).await;
+    Retries::on_throttle_or_outage().run(enforce).await
+}
+
 /// Prints the settings' names after these words, if there are any.
 pub(super) fn note(words: &str, names: &[String]) {
     if !names.is_empty() {

@@ -74,15 +74,17 @@ impl Creations {
         })?;
         let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
         replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
+        let is_operator_limit = settings.operator_limit(source.capacity).is_some();
         replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
         let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
-        let settings = TableSettings {
+        let mut settings = TableSettings {
             declared_capacity,
             infrequent_access,
             features,
             extended: settings.extended.map(|it| ExtendedSettings { recovery_days: None, ..it }),
             ..TableSettings::default()
         };
+        settings.note_limit(source.capacity, is_operator_limit);
         let (name, schema) = (source.name.clone(), source.schema.clone());
         let new = NewTable { name, schema, partitions: 0, created_unix_millis: now_micros / 1000 };
         let id = self.create_closed(context, new, source, settings, partitions_min)?;
@@ -170,10 +172,14 @@ impl SystemState {
         let is_enforced = |record: &TableRecord, settings: &TableSettings| {
             record.capacity.is_some() && record.capacity == settings.declared_capacity
         };
-        if new.declared_capacity != old.declared_capacity
-            && (is_enforced(source, sent) || is_enforced(&table.record, old))
-        {
-            table.record.capacity = new.declared_capacity.or(table.record.capacity);
+        if new.declared_capacity != old.declared_capacity {
+            // **Rule (operator's limit).**
+            let is_operator_limit = old.operator_limit(table.record.capacity).is_some();
+            if !is_operator_limit && (is_enforced(source, sent) || is_enforced(&table.record, old))
+            {
+                table.record.capacity = new.declared_capacity.or(table.record.capacity);
+            }
+            new.note_limit(table.record.capacity, is_operator_limit);
         }
         let parts = new.differing_parts(sent);
         let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;

@@ -3,5 +3,6 @@
 pub mod access;
 pub(super) mod audit;
 pub mod encryption;
+pub(super) mod key_uses;
 pub(super) mod keys;
 pub(super) mod rights;

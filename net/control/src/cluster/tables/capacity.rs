@@ -7,14 +7,16 @@
 //! ```
 //!
 //! Shards keep the limit only in memory, and messages can be lost. So once a limit was set, the system group's leader
-//! resends it for as long as the table exists.
+//! resends it for as long as the table exists. The same notice names the table's [quota](super::quotas).
+//!
+//! **Rule (operator's limit).** No right on tables changes a capacity that an operator has set, or a quota.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::admission::{BURST_SECONDS, Capacity, partition_weight};
+use forebay_core::admission::{BURST_SECONDS, Capacity, QuotaId, partition_weight};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::{Item, ItemRef, ValueRef};
-use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
+use forebay_core::table::{TableStatus, Throughput};
 use forebay_core::time::Nanos;
 
 use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemState};
@@ -46,12 +48,17 @@ pub struct CapacityNotice {
     pub warm_partitions: u64,
     /// An upper bound on the burst capacity that remains from the table's creation, in seconds of its provisioned rate.
     pub initial_burst_seconds: u64,
+    /// The quota that the table is under.
+    pub quota: Option<QuotaId>,
 }
 
 /// Whether the table's shards need a [`CapacityNotice`]. They do if the table has a capacity setting. They also do if
-/// its partitions are to be split in advance, for the traffic that its user expects (DynamoDB's *warm throughput*).
-pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
-    record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
+/// its partitions are to be split in advance, for the traffic that its user expects (DynamoDB's *warm throughput*), or
+/// if it is under a quota.
+fn has_notice(catalog: &Catalog, id: TableId) -> bool {
+    catalog.get(id).is_some_and(|it| {
+        it.record.capacity.is_some() || it.settings.throughput(None).warm_partitions > 0
+    }) || catalog.quota_of(id).is_some()
 }
 
 /// The burst capacity that remains from the table's creation, in seconds of its provisioned rate. A provisioned table
@@ -62,7 +69,8 @@ fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Op
     let table = catalog.get(id)?;
     let base = catalog.get(table.settings.derived.as_ref().map_or(id, |it| TableId(it.table)))?;
     let is_declared = matches!(base.record.capacity, Some(Capacity::Provisioned { .. }))
-        && base.record.capacity == base.settings.declared_capacity;
+        && base.record.capacity == base.settings.declared_capacity
+        && base.settings.operator_limit(base.record.capacity).is_none();
     let age_seconds = unix_millis.saturating_sub(table.record.created_unix_millis) / 1000;
     (BURST_SECONDS as u64).checked_sub(age_seconds).filter(|_| is_declared)
 }
@@ -73,6 +81,8 @@ pub(crate) struct CapacityNotices {
     due: BTreeSet<(Nanos, TableId)>,
     /// For each table: when its next notice is due, and how many nanoseconds later the notice is to be resent.
     tables: BTreeMap<TableId, (Nanos, u64)>,
+    /// The tables after this one have yet to learn of a change of the quotas.
+    walked: Option<TableId>,
 }
 
 impl CapacityNotices {
@@ -80,6 +90,17 @@ impl CapacityNotices {
     /// capacity or its shards have changed.
     pub(crate) fn begin(&mut self, table: TableId, now: Nanos) {
         self.set(table, now, AGAIN_NANOS.0);
+    }
+
+    pub(crate) fn begin_if_needed(&mut self, catalog: &Catalog, table: TableId, now: Nanos) {
+        if has_notice(catalog, table) {
+            self.begin(table, now);
+        }
+    }
+
+    /// Makes the notices of all tables under quotas due, a slice at a time.
+    pub(crate) fn begin_all(&mut self) {
+        self.walked = Some(TableId(0));
     }
 
     fn set(&mut self, table: TableId, at: Nanos, pause: u64) {
@@ -90,7 +111,7 @@ impl CapacityNotices {
     }
 
     pub(crate) fn wake_at(&self) -> Option<Nanos> {
-        self.due.first().map(|(at, _)| *at)
+        if self.walked.is_some() { Some(Nanos(0)) } else { self.due.first().map(|(at, _)| *at) }
     }
 
     fn next(&mut self, now: Nanos) -> Option<TableId> {
@@ -102,21 +123,26 @@ impl CapacityNotices {
     /// Makes the `CapacityNotice` of the group's table due at once. It is called when the group may have a new leader
     /// or new members, whose shards may lack the notice.
     pub(crate) fn repeat_for(&mut self, catalog: &Catalog, group: GroupId) {
-        let table = catalog.table_of(group).and_then(|table| catalog.get(table));
-        if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
-            self.begin(table.record.id, Nanos(0));
+        if let Some(table) = catalog.table_of(group) {
+            self.begin_if_needed(catalog, table, Nanos(0));
         }
     }
 
     /// Queues the orders that send each due `CapacityNotice` to its table's shards, for up to `SLICE` tables.
     pub(crate) fn send_due(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
         for _ in 0..SLICE {
+            let Some(last) = self.walked else { break };
+            self.walked = catalog.after(last);
+            if let Some(id) = self.walked.filter(|id| catalog.quota_of(*id).is_some()) {
+                self.begin(id, now);
+            }
+        }
+        for _ in 0..SLICE {
             let Some(id) = self.next(now) else { return };
             let known = catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
-            // Send no limit while the table is closed to clients, so that the writes of a restore are not charged to
-            // the table's capacity.
-            let known = known.filter(|_| !catalog.is_closed(id));
-            let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
+            let (quota, is_closed) = (catalog.quota_of(id).map(|it| it.0), catalog.is_closed(id));
+            let is_needed = if is_closed { quota.is_some() } else { has_notice(catalog, id) };
+            let Some(table) = known.filter(|_| is_needed) else {
                 self.tables.remove(&id);
                 continue;
             };
@@ -136,6 +162,14 @@ impl CapacityNotices {
                 on_demand_max,
                 warm_partitions,
                 initial_burst_seconds,
+                quota,
+            };
+            // Send no limit while the table is closed to clients, so that the writes of a restore are not charged to
+            // the table's capacity.
+            let notice = if is_closed {
+                CapacityNotice { quota, ..CapacityNotice::default() }
+            } else {
+                notice
             };
             let tell = |to| Order::Capacity { to, table: id, notice };
             context.orders.extend(table.partitions.holders().map(tell));
@@ -146,7 +180,7 @@ impl CapacityNotices {
 }
 
 impl SystemState {
-    /// Stores a capacity that has passed [`Capacity::check`]. Returns false if the table already has it.
+    /// Stores an operator's capacity that has passed [`Capacity::check`]. Returns false if the table already has it.
     pub fn set_capacity(&mut self, id: TableId, capacity: Capacity) -> Result<bool, Rejected> {
         let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
         if table.record.status != TableStatus::Active {
@@ -160,10 +194,13 @@ impl SystemState {
                 "this table holds the decisions of transactions, and has no capacity".into()
             );
         }
-        if table.record.capacity.unwrap_or_default() == capacity {
+        if table.record.capacity.unwrap_or_default() == capacity
+            && table.settings.operator_limit(table.record.capacity).unwrap_or_default() == capacity
+        {
             return Ok(false);
         }
         table.record.capacity = Some(capacity);
+        table.settings.note_limit(table.record.capacity, true);
         let record = table.record.clone();
         self.write_table(&record, Some(Chosen::Capacity(id)));
         Ok(true)
@@ -173,6 +210,7 @@ impl SystemState {
 const CAPACITY: &str = "capacity";
 const PARTITIONS: &str = "partitions";
 const WEIGHT: &str = "weight";
+const QUOTA: &str = "quota";
 /// The names of the attributes that hold the throughput fields in an encoded `CapacityNotice`. An attribute is omitted
 /// if its value is 0.
 const THROUGHPUT: [&str; 4] =
@@ -185,6 +223,9 @@ impl CapacityNotice {
             Item::new().with(CAPACITY, self.capacity.to_value()).with(PARTITIONS, self.partitions);
         if let Some(weight) = self.weight {
             item = item.with(WEIGHT, weight);
+        }
+        if let Some(QuotaId(id)) = self.quota {
+            item = item.with(QUOTA, id);
         }
         let numbers = self
             .on_demand_max
@@ -215,6 +256,7 @@ impl CapacityNotice {
             on_demand_max,
             warm_partitions,
             initial_burst_seconds,
+            quota: number(QUOTA).map(QuotaId),
         })
     }
 }

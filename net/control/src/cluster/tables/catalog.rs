@@ -230,6 +230,8 @@ pub struct Catalog {
     groups: BTreeMap<GroupId, Place>,
     /// Groups whose partition records have changed in memory, and still have to be written to the system group.
     pub(in crate::cluster) dirty: BTreeSet<GroupId>,
+    /// Including changes that are not chosen yet.
+    pub(in crate::cluster) quotas: super::quotas::QuotaList,
 }
 
 impl Catalog {

@@ -443,10 +443,7 @@ impl SystemState {
                 if let Some(table) = self.catalog.get_mut(id) {
                     table.record.status = TableStatus::Active;
                     self.deriving.note(id, &table.settings);
-                    if crate::cluster::tables::capacity::has_notice(&table.record, &table.settings)
-                    {
-                        self.notices.begin(id, now);
-                    }
+                    self.notices.begin_if_needed(&self.catalog, id, now);
                 }
                 self.changes.answer(&self.context, &self.catalog, id);
                 self.end_founding(id);
@@ -479,6 +476,7 @@ impl SystemState {
                 self.catalog.record_chosen(&mut self.placement, group, slot, epoch)
             }
             Chosen::Capacity(table) => self.notices.begin(table, now),
+            Chosen::Quotas => self.notices.begin_all(),
         }
     }
 

@@ -111,9 +111,8 @@ impl Catalog {
 
 /// Whether the streams of the table `id` would outlive its deletion.
 pub(crate) fn can_keep(state: &SystemState, id: TableId) -> bool {
-    let version = state.context.topology.as_ref().map_or(ClusterVersion::NEWEST, |it| it.version);
     let has_streams = |it: &TableSettings| !it.feature_state.streams.is_empty();
-    version >= ClusterVersion::V18
+    state.context.version() >= ClusterVersion::V18
         && state.catalog.is_usable(id)
         && !state.catalog.is_closed(id)
         && state.catalog.settings(id).is_some_and(has_streams)

@@ -9,5 +9,6 @@ pub(super) mod homes;
 pub mod kept_streams;
 pub(super) mod losses;
 pub(super) mod members;
+pub(super) mod quotas;
 pub(super) mod settings;
 pub(super) mod splits;

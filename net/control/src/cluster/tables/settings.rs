@@ -81,6 +81,17 @@ impl SystemState {
             new.recovery_days = new.recovery_days.or(old.recovery_days);
         }
         settings.prune_throughput();
+        // **Rule (operator's limit).**
+        let limit = table.settings.operator_limit(table.record.capacity);
+        if let Some(limit) = limit.filter(|limit| enforced.is_some_and(|it| it != *limit)) {
+            return Err(NotStored::Invalid(format!(
+                "an operator has set the capacity of table {0} ({limit}); only an operator can change it, with \
+                 `forebay admin table {0}`",
+                table.record.name
+            )));
+        }
+        let capacity = enforced.or(table.record.capacity);
+        settings.note_limit(capacity, limit.is_some());
         if table.settings == settings {
             return Ok(false);
         }
@@ -91,7 +102,7 @@ impl SystemState {
         settings.feature_state.follow(&table.settings.features, &settings.features, now_micros);
         settings.version_parts(&table.settings, id.0, now_micros);
         table.settings = settings;
-        table.record.capacity = enforced.or(table.record.capacity);
+        table.record.capacity = capacity;
         let record = table.record.clone();
         self.write_table(&record, Some(Chosen::Capacity(id)));
         Ok(true)

@@ -37,6 +37,8 @@ pub(in crate::shard) struct RequestCost {
     pub(super) needs_leader: bool,
     /// See [`continues_page`].
     pub(super) continues_page: bool,
+    /// No quota throttles it: it writes to an index or a stream, or comes from another region.
+    pub(super) is_exempt: bool,
 }
 
 impl RequestCost {
@@ -59,6 +61,7 @@ impl RequestCost {
             new_bytes: 0,
             needs_leader,
             continues_page: false,
+            is_exempt: false,
         }
     }
 
@@ -71,12 +74,18 @@ impl RequestCost {
             new_bytes: 0,
             needs_leader: true,
             continues_page: false,
+            is_exempt: false,
         }
     }
 
     #[inline]
     pub(in crate::shard) fn put(target: Target, item: &[u8]) -> RequestCost {
         RequestCost { new_bytes: item.len(), ..RequestCost::writes(target, 1) }
+    }
+
+    /// See [`RequestCost::is_exempt`].
+    pub(in crate::shard) fn exempt_put(target: Target, item: &[u8]) -> RequestCost {
+        RequestCost { is_exempt: true, ..RequestCost::put(target, item) }
     }
 }
 

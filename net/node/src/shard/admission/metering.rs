@@ -24,6 +24,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::load_splits::HotPartitions;
+use super::quotas::Quotas;
 use super::sample::Sample;
 use super::throttle::ReasonKey;
 use super::warm_splits::WarmSplits;
@@ -53,6 +54,7 @@ pub(in crate::shard) struct Metering {
     pub(in crate::shard) admission: Admission,
     /// The capacity of each table with a limit, from the system group's leader.
     capacities: BTreeMap<TableId, CapacityNotice>,
+    pub(in crate::shard) quotas: Quotas,
     /// When a GAC server last polled this shard, if any has.
     gac_polled_at: Option<Nanos>,
     refresh_at: Nanos,
@@ -76,6 +78,7 @@ impl Metering {
         Metering {
             admission,
             capacities,
+            quotas: Quotas::default(),
             gac_polled_at: None,
             refresh_from: TableId(0),
             moved: BTreeSet::new(),
@@ -140,6 +143,7 @@ impl Metering {
         notice: CapacityNotice,
     ) {
         self.warm.want(table, notice.warm_partitions);
+        self.quotas.assign(&mut self.admission, table, notice.quota);
         let is_new = !self.capacities.contains_key(&table);
         if notice.capacity == Capacity::Unmetered {
             self.capacities.remove(&table);
@@ -188,6 +192,8 @@ impl Metering {
 
     /// Makes the next refresh update the shares of the group's table.
     pub(in crate::shard) fn leadership_changed(&mut self, groups: &Groups, group: GroupOrdinal) {
+        // A restore's writes are not admitted, so they would be charged to the quota of the ordinal's last table.
+        self.admission.forget_quota(group.0);
         self.moved
             .extend(groups.tables.table_of(group).filter(|it| self.capacities.contains_key(it)));
     }
@@ -232,7 +238,9 @@ impl Metering {
             notice.capacity != Capacity::OnDemand || notice.on_demand_max != [0; 2]
         };
         let silent_since = self.gac_polled_at.filter(|at| now.since(*at) >= GAC_SILENT_NANOS);
-        silent_since.filter(|_| self.capacities.values().any(has_limit))
+        silent_since.filter(|_| {
+            self.admission.is_under_quota(None) || self.capacities.values().any(has_limit)
+        })
     }
 
     /// Counts the old items' sizes that merges have found. Every replica finds them; the leader counts.
@@ -307,7 +315,7 @@ impl Items {
         if !admission.wants_old_size(group.0) && !caller.reports_consumed() {
             return 0;
         }
-        if admission.is_metered() || caller.reports_consumed() {
+        if admission.may_charge(group.0) || caller.reports_consumed() {
             return self.cached_bytes(groups, group);
         }
         // An old item in the B-tree is counted later, by the merge.

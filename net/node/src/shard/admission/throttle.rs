@@ -1,4 +1,4 @@
-//! Throttles requests that exceed their table's or partition's capacity.
+//! Throttles requests that exceed their table's or partition's capacity, or their quota's units.
 //!
 //! ```text
 //!   request arrives ─► partition's bucket ─► table's bucket ─► handler ─► rest of the cost charged
@@ -43,7 +43,8 @@ impl Items {
     ) -> Result<Option<Target>, Refusal> {
         // A vector search is not throttled here. Its handler does that, because only the handler knows in which
         // partition the result page begins.
-        if !self.metering.inspects_requests() || is_search(caller) {
+        let has_quota = self.metering.admission.is_under_quota(Some(TableId(caller.table)));
+        if !has_quota && !self.metering.inspects_requests() || is_search(caller) {
             return Ok(None);
         }
         // A request that is invalid or belongs to another shard has no cost, and is not throttled. Its handler rejects
@@ -69,7 +70,8 @@ impl Items {
         // waiting request does not pass throttling again, so it is charged now.
         let will_lead =
             || groups.leads(group) || groups.takes_over(group) || groups.expects_leader(group);
-        if !self.metering.inspects_requests() || needs_leader && !will_lead() {
+        let has_quota = self.metering.admission.has_quota(table, group.0);
+        if !has_quota && !self.metering.inspects_requests() || needs_leader && !will_lead() {
             return Ok(());
         }
         // A router adds a *stamp* to each write: an id, and the term (period of leadership) in which the write may run.
@@ -81,7 +83,10 @@ impl Items {
         }
         let Metering { admission, sample, .. } = &mut self.metering;
         let (is_sampled, minimum) = (sample.should_sample(), cost.minimum());
-        if !is_sampled && admission.admit_fast((table, group.0), operation, minimum, groups.now) {
+        if !is_sampled
+            && !has_quota
+            && admission.admit_fast((table, group.0), operation, minimum, groups.now)
+        {
             return Ok(());
         }
         self.throttle_slow(groups, caller, cost, is_sampled)
@@ -114,8 +119,10 @@ impl Items {
             replicas_allow_burst,
             request_hash,
         };
-        let admitted =
-            self.metering.admission.admit_part(&arrival, cost.continues_page, groups.now);
+        let admitted = match cost.is_exempt {
+            true => self.metering.admission.admit_exempt(&arrival, false, groups.now),
+            false => self.metering.admission.admit_part(&arrival, cost.continues_page, groups.now),
+        };
         if let Some(halves) = halves {
             let halves = if admitted.is_ok() { halves } else { 0 };
             self.metering.sample.take(group, key, halves);
@@ -230,6 +237,14 @@ impl Metering {
                 "table {table} is limited to {limit} {units} a second{why}; the request was for the \
                  partition of group {id}"
             ),
+            Cause::Quota => {
+                let pattern =
+                    groups.tables.table_of(group).and_then(|it| self.quotas.pattern_of(it));
+                let pattern = pattern.unwrap_or_default();
+                return format!(
+                    "{name}: the tables under the quota {pattern} are limited to {limit} {units} a second"
+                );
+            }
             Cause::KeyRange => format!(
                 "the partition of group {id} in table {table} is limited to {limit} \
                  {units} a second"

@@ -70,6 +70,11 @@ impl System {
             KeyCommand::SetRetryIds { id, retry_ids } => {
                 accepted(lead.credentials.set_retry_ids(&mut lead.context, &id, retry_ids, now))
             }
+            KeyCommand::Used(ids) => {
+                lead.key_uses.note(&mut lead.context, &lead.credentials, &ids, now);
+                Ok(AdminAnswer::Accepted)
+            }
+            KeyCommand::LastUses => Ok(AdminAnswer::LastUses(lead.key_uses.all())),
             KeyCommand::List => Ok(AdminAnswer::KeyInfos(
                 lead.credentials.keys().iter().map(|key| key.info.clone()).collect(),
             )),

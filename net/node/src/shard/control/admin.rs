@@ -145,6 +145,7 @@ impl System {
                 .unreached_members(status.ordinal, groups.now)
                 .map(|it| it.0)
                 .collect(),
+            bytes: Some(groups.store.groups.stored_bytes(status.ordinal)),
             ballot: status.figures.promised.0,
             last_slot: status.figures.last_slot.0,
             chosen_slot: status.figures.chosen_slot.0,
@@ -228,6 +229,9 @@ impl Control {
                 let begun = maintenance.announce(context, placement, &node_id, until, groups.now);
                 once_chosen!(self.system.serve(groups, requests));
                 accepted(begun)
+            }
+            AdminCommand::Quotas(command) => {
+                return self.system.quota_command(groups, requests, caller, command);
             }
             AdminCommand::Keys(command) => {
                 return self.system.key_command(groups, requests, caller, command);
@@ -419,6 +423,7 @@ impl Control {
             knows: ClusterVersion::NEWEST,
             seen: groups.describe_seen(),
             instance: Instance {
+                release: crate::operator::release(),
                 is_copy: groups.store.marks.is_copy(),
                 has_joined: cluster.is_some_and(|cluster| cluster.belongs_to.is_some()),
                 http: groups.context.metrics.http_addr.get().copied(),

@@ -6,6 +6,7 @@
 //! | [`system_group`] | loads and drives the system group's state machine |
 //! | [`tables`] | creates, describes, lists and deletes tables for clients |
 //! | [`table_changes`], [`table_settings`] | creates and drops this shard's partitions; a table's settings |
+//! | [`quotas`] | commands about quotas; the shards' reports of their usage |
 //! | [`catalog`] | the table services' reads of the catalog, and their progress reports |
 //! | [`replacement`] | replaces lost replicas, and executes membership changes |
 //! | [`recover`] | continues groups that have lost their quorum |
@@ -43,6 +44,7 @@ mod contact;
 pub(super) mod identity;
 mod moves;
 pub(super) mod nodes;
+mod quotas;
 mod recover;
 mod regions;
 mod replacement;
@@ -69,6 +71,7 @@ use forebay_core::time::Nanos;
 
 use crate::audit::Record;
 use crate::cluster::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
+use crate::quotas::{QuotaStates, UsageReport};
 use crate::replication::{Replication, ReplicationIdentity, Topology, peer_of};
 use crate::rights::Policy;
 use crate::shard::groups::{Groups, create};
@@ -114,6 +117,8 @@ pub(super) struct Control {
     pub(super) outbox: Vec<Mail>,
     /// Capacity changes that admission control has yet to apply.
     pub(super) capacities: Vec<(TableId, CapacityNotice)>,
+    /// The same for quotas.
+    pub(super) quota_states: Option<QuotaStates>,
     pub(super) settings: ReplicationSettings,
     /// Why the shard can never serve.
     pub(super) unreadable: Option<Unreadable>,
@@ -230,6 +235,8 @@ impl Control {
             ShardMessage::Capacity { table, notice } => {
                 (StepKind::Capacity, table, notice.to_bytes())
             }
+            ShardMessage::Usage { report, .. } => (StepKind::Usage, TableId(0), report.to_json()),
+            ShardMessage::QuotaStates(it) => (StepKind::QuotaStates, TableId(0), it.to_json()),
             ShardMessage::Audit { id, records, .. } => {
                 let json = Record::list_to_json(&records);
                 (StepKind::Audit, TableId(id), json)
@@ -307,6 +314,14 @@ impl Control {
             StepKind::Policy => {
                 let Ok(policy) = Policy::from_json(description) else { return };
                 ShardMessage::Policy(Arc::new(policy))
+            }
+            StepKind::Usage => {
+                let Some(report) = UsageReport::from_json(description) else { return };
+                ShardMessage::Usage { report, from }
+            }
+            StepKind::QuotaStates => {
+                let Some(states) = QuotaStates::from_json(description) else { return };
+                ShardMessage::QuotaStates(states)
             }
             StepKind::Capacity => {
                 let Some(notice) = CapacityNotice::from_bytes(description) else { return };

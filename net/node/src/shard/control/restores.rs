@@ -247,9 +247,12 @@ impl Control {
         // Compute how many partitions the restored data needs if each begins at half of the size limit, as it would
         // after a split.
         let for_size = self.size_splits.bytes_max.map_or(0, |max| bytes.div_ceil(max / 2 + 1));
-        let created_unix_millis = groups.unix_micros() / 1000;
+        let (created_unix_millis, now) = (groups.unix_micros() / 1000, groups.now);
         let (lead, _) = self.system.serve(groups, requests)?;
         check_name_is_free(lead, &source.name, None, created_unix_millis)?;
+        lead.quota_accounts
+            .check_bytes(&lead.catalog, &source.name, bytes, now)
+            .map_err(Refusal::over_quota)?;
         if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }

@@ -192,6 +192,10 @@ impl Control {
                 }
             }
             ShardMessage::Capacity { table, notice } => self.capacities.push((table, notice)),
+            ShardMessage::Usage { report, from } => {
+                self.take_usage(groups, requests, (from, &report), now)
+            }
+            ShardMessage::QuotaStates(states) => self.quota_states = Some(states),
             ShardMessage::Audit { id, records, from } => {
                 if self.system.take_records(groups, (from, id), records, now) {
                     self.post(groups, requests, from, ShardMessage::Audited(id), now);

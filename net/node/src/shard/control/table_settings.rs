@@ -7,7 +7,7 @@ use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
     ErrorCause, ErrorCode, SettingsReply,
 };
-use forebay_core::table::{DeletedBase, SETTINGS_BYTES_MAX, TableSettings};
+use forebay_core::table::{DeletedBase, SETTINGS_BYTES_MAX, TableSettings, to_json};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::ResourcePolicy;
 
@@ -51,7 +51,7 @@ impl Control {
         caller: Caller,
         request: &ArchivedConfigureTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let created_unix_millis = groups.unix_millis(caller);
+        let (created_unix_millis, now) = (groups.unix_millis(caller), groups.now);
         let lead = once_chosen!(self.system.serve(groups, requests));
         let (table, (settings, enforced)) = match &request.table {
             ArchivedConfigureTarget::Existing(table) => {
@@ -79,6 +79,7 @@ impl Control {
         };
         // Partitions that are too wide for the new capacity split when they are used.
         partitions_for(enforced, caps)?;
+        check_new_indexes(lead, table, &settings, now)?;
         if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
             return Ok(reply(lead, groups, requests, caller, table));
         }
@@ -86,6 +87,23 @@ impl Control {
         self.run_system(groups, requests, groups.now);
         self.configure_table(groups, requests, caps, caller, request)
     }
+}
+
+/// Rejects a new index beyond the quota's bytes, because nothing would refuse the writes of its backfill.
+fn check_new_indexes(
+    lead: &mut SystemState,
+    table: TableId,
+    new: &TableSettings,
+    now: Nanos,
+) -> Result<(), Refusal> {
+    let SystemState { catalog, quota_accounts, .. } = lead;
+    let Some((record, old)) = catalog.table(table).zip(catalog.settings(table)) else {
+        return Ok(());
+    };
+    if new.features.indexes.iter().all(|it| old.features.index(&it.name).is_some()) {
+        return Ok(());
+    }
+    quota_accounts.check_bytes(catalog, &record.name, 0, now).map_err(Refusal::over_quota)
 }
 
 /// The revision of the resource policy that the request's sender has stored for its new table.
@@ -108,6 +126,7 @@ fn checked_settings(
     if let Some(extended) = &mut settings.extended {
         extended.count_partitions(caps, PARTITIONS_MAX.into()).map_err(NotStored::Invalid)?;
     }
+    settings.history.is_operator_limit = None;
     let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
     for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
         partitions_for(index.declared_capacity, caps)?;
@@ -141,7 +160,10 @@ fn reply(
     caller: Caller,
     table: TableId,
 ) -> Outcome {
-    let item = item_of(lead, table).with(SettingsReply::NOW, groups.expiry_micros());
+    let mut item = item_of(lead, table).with(SettingsReply::NOW, groups.expiry_micros());
+    if let Some((_, quota)) = lead.catalog.quota_of(table) {
+        item = item.with(SettingsReply::QUOTA, to_json(quota).as_str());
+    }
     let bytes = item.to_bytes().expect("settings are bounded");
     requests.connections.reply(caller.conn, caller.correlation, &SettingsReply { table: &bytes });
     requests.answered(caller);

@@ -241,6 +241,7 @@ pub(super) fn new_table(
     Ok(NewTable { name: name.to_owned(), schema, partitions, created_unix_millis })
 }
 
+/// Checks the name of every new table of a user: also of a restore, an import, or a global table's replica.
 /// `policy_revision` names the resource policy that the table's creator has stored for the table.
 pub(super) fn check_name_is_free(
     lead: &SystemState,
@@ -263,7 +264,7 @@ pub(super) fn check_name_is_free(
             "a CreateTable with a resource policy has reserved this name; try again in a minute";
         return Err(Refusal::constant(ErrorCode::TableExists, words));
     }
-    Ok(())
+    lead.creations.check_quota(&lead.catalog, name).map_err(Refusal::over_quota)
 }
 
 fn check_is_absent(lead: &SystemState, name: &str) -> Result<(), Refusal> {

@@ -54,6 +54,8 @@ pub(in crate::shard) struct Table {
     pub(in crate::shard) description: Arc<TableDescription>,
     /// The kind of data that the table holds, if it is a derived table (an index or streams). None for any other table.
     pub(in crate::shard) derived: Option<derived::Kind>,
+    /// The table's name, or that of a derived table's base table.
+    pub(in crate::shard) base_name: String,
     tenant: Tenant,
     /// Whether the table is deleted, so that only the archive and prepared transactions still need it.
     pub(in crate::shard) is_retired: bool,
@@ -71,7 +73,20 @@ impl Table {
         let has_items = derived.is_none() && description.name != HOME_TABLE;
         let tenant = Tenant(derived::family_of(&description.name));
         let partitions = Vec::new();
-        Table { description, derived, tenant, is_retired: false, has_items, partitions, publisher }
+        let base_name = derived::base_names(&description.name)
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| description.name.clone());
+        Table {
+            description,
+            derived,
+            base_name,
+            tenant,
+            is_retired: false,
+            has_items,
+            partitions,
+            publisher,
+        }
     }
 
     /// The group and the key range of each partition on this shard.

@@ -119,10 +119,19 @@ impl Items {
         let (old_bytes, item) =
             (old.and_then(|it| it.item()).map_or(0, <[u8]>::len), new.item().unwrap_or_default());
         self.key.set_encoded(key);
-        self.throttle_located(groups, caller, &RequestCost::put(Target { table, group }, item))?;
+        self.throttle_located(
+            groups,
+            caller,
+            &RequestCost::exempt_put(Target { table, group }, item),
+        )?;
         // **Rule (committed writes).** A locked key rejects it, and the sender tries again.
         groups.propose(group, ItemWrite::new(key, Some(value), Cause::Remote))?;
-        self.metering.wrote(group, old_bytes, item.len());
+        self.metering.admission.settle_exempt_write(
+            group.0,
+            (old_bytes, item.len()),
+            false,
+            groups.now,
+        );
         Ok(())
     }
 }

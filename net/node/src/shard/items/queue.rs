@@ -219,7 +219,9 @@ impl Items {
                 return Batch { caller, group, class, rows, stored }.store(
                     groups,
                     reply,
-                    |groups, row| self.apply_row(groups, caller, group, row, floor),
+                    |groups, row| {
+                        self.apply_row(groups, caller, group, row, (floor, class == Class::Elastic))
+                    },
                 );
             }
             ArchivedPartitionRequest::Global(request) => {

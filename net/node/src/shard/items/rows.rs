@@ -121,7 +121,7 @@ impl Items {
         caller: Caller,
         group: GroupOrdinal,
         (key, value): (&[u8], &[u8]),
-        floor: u64,
+        (floor, is_backfill): (u64, bool),
     ) -> Result<(), NotLogged> {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
@@ -146,12 +146,13 @@ impl Items {
         self.throttle_located(
             groups,
             caller,
-            &RequestCost::put(Target { table, group }, row.payload),
+            &RequestCost::exempt_put(Target { table, group }, row.payload),
         )?;
         let claim = Claim::of_row(groups.tables.get(table.0)?.derived, row);
         let write = ItemWrite::new(key, Some(value), Cause::Client);
         groups.claiming(claim, |groups| groups.propose(group, write))?;
-        self.metering.wrote(group, old_bytes, row.payload.len());
+        let bytes = (old_bytes, row.payload.len());
+        self.metering.admission.settle_exempt_write(group.0, bytes, is_backfill, groups.now);
         if row.payload.is_empty() {
             groups.watch.note_tombstone(group, row.version, floor);
         }

@@ -429,6 +429,7 @@ impl Leader for Leading<'_> {
             return Err(Failure::new(ErrorCode::ItemTooLarge, words));
         }
         let Some(new) = new else { return Ok(()) };
+        self.items.metering.quotas.check_bytes(self.groups, self.target.group)?;
         self.led().check_index_keys(new)?;
         Ok(self.led().check_local_entries(old, new, PUT_TOO_LARGE)?)
     }

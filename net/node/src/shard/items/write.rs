@@ -423,6 +423,10 @@ impl Items {
                 Err(blocked) => return Outcome::after(blocked, Some(Progress::Writes(batch))),
             }
         }
+        // An outcome has no message, so a batch that its quota has refused entirely fails as a whole.
+        if batch.outcomes.iter().all(|it| *it == ErrorCode::InvalidRequest as u16) {
+            self.metering.quotas.check_table(TableId(table))?;
+        }
         match batch.elsewhere.take().filter(|_| !batch.serves) {
             // **Rule (waiting writes).** Redirect the batch as a whole only if this shard serves none of its keys.
             // Otherwise each write gets its own outcome. If one foreign key were enough for a redirect, two shards that
@@ -688,6 +692,9 @@ impl Items {
     ) -> Result<(Proposed, Units), Blocked> {
         if caller.kind != Kind::Restore {
             groups.tables.check_is_open(group)?;
+        }
+        if item.is_some() {
+            self.metering.quotas.check_bytes(groups, group)?;
         }
         let old_bytes = self.old_bytes(groups, caller, group);
         let mut write = ItemWrite::new(self.key.as_bytes(), item, Cause::Client);

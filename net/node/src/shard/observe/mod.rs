@@ -4,6 +4,7 @@
 mod conditions;
 mod latency;
 mod outages;
+mod usage;
 mod zones;
 
 use forebay_core::derived::base_names;
@@ -65,6 +66,7 @@ pub(super) struct Observer {
     conditions: conditions::LoggedConditions,
     lease_warning: zones::LeaseWarning,
     failed_reported: bool,
+    units: usage::PublishedUnits,
     pub(super) unserved: Unserved,
     pub(super) wal: latency::WalTimer,
     /// When the gauges are next brought up to date.
@@ -133,6 +135,7 @@ impl Shard {
             metrics.publish_refusals(&mut self.observer.refusal_details);
         }
         metrics.connections_paused.set(self.requests.connections.paused_count() as u64);
+        self.observer.units.publish(&self.groups, &self.items.metering.admission, walks);
         let consumed = self.items.metering.admission.consumed_by_all();
         metrics.consumed_read_half_units.set_total(consumed.units[0].halves);
         metrics.consumed_write_units.set_total(consumed.units[1].halves / 2);

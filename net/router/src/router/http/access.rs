@@ -1,5 +1,6 @@
 //! A router thread's access keys and policies for the DynamoDB API, which it polls from two MemDS servers.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use forebay_core::time::Nanos;
@@ -9,13 +10,16 @@ use forebay_dynamodb::{Call, Options};
 
 use super::super::Router;
 use crate::access_keys::{AccessCache, SIGNALLED_POLL_NANOS, is_settled};
-use crate::admin::{AdminAnswer, AdminCommand};
+use crate::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use crate::frame::Frame;
 
 /// The polling interval while a MemDS server has news, or has no list yet.
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The polling interval until the first list of keys has arrived.
 const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
+
+/// The least time between two reports of the keys that are in use.
+const USED_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
 /// The cached access keys, and the state of their polling.
 #[derive(Debug)]
@@ -30,12 +34,24 @@ pub(in crate::router) struct Access {
     pub(in crate::router) is_dev: bool,
     /// The time of the first poll.
     started_at: Option<Nanos>,
+    /// The ids of the keys that the worker thread has verified since the last report.
+    pub(super) used: BTreeSet<String>,
+    report_used_at: Nanos,
 }
 
 impl Access {
     pub(in crate::router) fn new(unix_seconds: fn() -> u64) -> Access {
         let (cache, verifier) = (AccessCache::default(), Verifier::default());
-        Access { cache, verifier, unix_seconds, poll_at: Nanos(0), is_dev: false, started_at: None }
+        Access {
+            cache,
+            verifier,
+            unix_seconds,
+            poll_at: Nanos(0),
+            is_dev: false,
+            started_at: None,
+            used: BTreeSet::new(),
+            report_used_at: Nanos(0),
+        }
     }
 
     pub(in crate::router) fn in_dev(self, is_dev: bool) -> Access {
@@ -81,6 +97,23 @@ impl Router {
             // The poll's correlation id is the time at which the poll is sent. The response repeats that id, which
             // tells the router how old the returned keys are at most.
             self.upstreams.append(server, now, |out| command.append_to(out, now.0));
+        }
+        self.report_used_keys();
+    }
+
+    /// Tells the system group which keys have signed requests, for `forebay admin keys list`.
+    fn report_used_keys(&mut self) {
+        let now = self.now;
+        let Some(access) = self.http.access.as_mut().filter(|it| now >= it.report_used_at) else {
+            return;
+        };
+        let mut used = std::mem::take(&mut access.used);
+        used.extend(access.verifier.take_used());
+        if !used.is_empty() {
+            access.report_used_at = now + USED_NANOS;
+            self.report_to_system(&AdminCommand::Keys(KeyCommand::Used(
+                used.into_iter().collect(),
+            )));
         }
     }
 

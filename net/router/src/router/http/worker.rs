@@ -133,14 +133,21 @@ impl Http {
                 Some(key) => Call::signed(request, options, key),
                 None => Call::unverified(request, options, &state.verifier),
             };
-            Ok((call, bytes))
+            Ok((call, bytes, state.verifier.take_used()))
         };
         self.offload(bytes, job, move |router, parsed, fx| match parsed {
             _ if !router.http.owns(conn) => {}
-            Ok((_, all_bytes)) if all_bytes > bytes && !router.http.has_room(all_bytes - bytes) => {
+            Ok((_, all_bytes, _))
+                if all_bytes > bytes && !router.http.has_room(all_bytes - bytes) =>
+            {
                 router.respond(conn, super::out_of_memory(), framing, fx)
             }
-            Ok((call, bytes)) => router.begin_call(conn, call, (framing, bytes), fx),
+            Ok((call, bytes, used)) => {
+                if let Some(access) = &mut router.http.access {
+                    access.used.extend(used);
+                }
+                router.begin_call(conn, call, (framing, bytes), fx)
+            }
             Err((response, framing)) => router.respond(conn, response, framing, fx),
         });
     }

@@ -4,6 +4,7 @@
 //! An audit record gets only the fields that this module names explicitly. A whole command is never recorded, because
 //! commands can contain secrets, and split points contain items' keys.
 
+use forebay_core::admission::Capacity;
 use forebay_core::archive::{Hold, HoldCommand};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::ItemRef;
@@ -14,7 +15,7 @@ use forebay_core::message::{
     ArchivedDeleteTableRequest, ArchivedReplicaAction, Kind, ReplicaAction,
 };
 use forebay_core::plural::counted;
-use forebay_core::table::{TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::backup::BackupAction;
 use forebay_dynamodb::transfer::TransferAction;
@@ -27,6 +28,7 @@ use crate::admin::{
 use crate::audit::{Record, Sender};
 use crate::cluster::LeadershipChange;
 use crate::cluster::{SystemState, TopologyNode};
+use crate::quotas::QuotaCommand;
 use crate::recover::{RecoverCommand, RecoverStep};
 use crate::rights::{Limit, RightsCommand, is_revocable};
 use crate::shard::control::Control;
@@ -119,10 +121,24 @@ fn listed(zones: &[u16]) -> String {
     }
 }
 
+/// The on-demand maxima and the warm throughput of an index or the table, in read and write units.
+fn throughput(settings: &TableSettings, index: Option<&str>) -> String {
+    let Throughput { on_demand_max, warm, .. } = settings.throughput(index);
+    let set = [("at most", on_demand_max), ("warm", warm)].into_iter().filter(|it| it.1 != [0; 2]);
+    Vec::from_iter(set.map(|(name, [read, write])| format!("{name} {read}/{write} units")))
+        .join(", ")
+}
+
 /// Lists the settings that differ between `old` and `new`, with their new values. Tags are listed by key only.
 fn differences(old: &TableSettings, new: &TableSettings) -> String {
     let shown = |it: &TableSettings| {
         let indexes = Vec::from_iter(it.features.indexes.iter().map(|index| index.name.as_str()));
+        let index_throughputs = it.features.indexes.iter().filter_map(|index| {
+            let provisioned = index.declared_capacity.filter(|it| *it != Capacity::OnDemand);
+            let text =
+                provisioned.map_or_else(|| throughput(it, Some(&index.name)), |it| it.to_string());
+            (!text.is_empty()).then(|| format!("{} ({text})", index.name))
+        });
         [
             ("deletion protection", it.deletion_protection.to_string()),
             ("archived", (!it.archive_disabled).to_string()),
@@ -130,6 +146,10 @@ fn differences(old: &TableSettings, new: &TableSettings) -> String {
             ("TTL", it.features.ttl_attribute.clone().unwrap_or_default()),
             ("stream", it.features.stream_view.map(|it| it.name().to_owned()).unwrap_or_default()),
             ("capacity", it.declared_capacity.map(|it| it.to_string()).unwrap_or_default()),
+            ("throughput", throughput(it, None)),
+            ("index throughput", Vec::from_iter(index_throughputs).join(",")),
+            ("stream retention seconds", (it.stream_retention_micros() / 1_000_000).to_string()),
+            ("KMS key", it.extended.as_ref().map(|it| it.kms_key.clone()).unwrap_or_default()),
             ("infrequent access", it.infrequent_access.to_string()),
             ("indexes", indexes.join(",")),
             ("tags", Vec::from_iter(it.tags.keys().map(String::as_str)).join(",")),
@@ -175,7 +195,9 @@ impl Names<'_> {
 
     fn configure(&self, request: &ArchivedConfigureTableRequest<'_>) -> Described {
         let since = |old: Option<&TableSettings>| {
-            let new = TableSettings::from_item(ItemRef::validate(&request.settings).ok()?).ok()?;
+            let mut new =
+                TableSettings::from_item(ItemRef::validate(&request.settings).ok()?).ok()?;
+            new.extended = new.extended.or_else(|| old?.extended.clone());
             Some(differences(old?, &new))
         };
         match &request.table {
@@ -184,8 +206,13 @@ impl Names<'_> {
                 change("CreateTable", &create.name, &detail.unwrap_or_default())
             }
             ArchivedConfigureTarget::Existing(id) => {
-                let detail =
-                    since(self.lead.and_then(|it| it.catalog.settings(TableId(id.to_native()))));
+                let (table, catalog) = (TableId(id.to_native()), self.lead.map(|it| &it.catalog));
+                let mut old = catalog.and_then(|it| it.settings(table)).cloned();
+                // A request can change the enforced capacity by declaring the same one again.
+                if let Some(old) = old.as_mut().filter(|_| request.enforce_capacity) {
+                    old.declared_capacity = catalog.and_then(|it| it.table(table)?.capacity);
+                }
+                let detail = since(old.as_ref());
                 change("UpdateTable", self.table(id.to_native()), &detail.unwrap_or_default())
             }
             ArchivedConfigureTarget::Replica { action, region, table } => {
@@ -259,6 +286,8 @@ impl Names<'_> {
                 }
             },
             AdminCommand::Table { name, capacity } => about(&name, &capacity?.to_string()),
+            AdminCommand::Quotas(QuotaCommand::Set(quota)) => about("", &quota.to_string()),
+            AdminCommand::Quotas(QuotaCommand::Remove(pattern)) => about("", &pattern),
             AdminCommand::MoveLeader { group, to } => {
                 let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));
                 let to = address.map_or(to.to_string(), |it| it.to_string());
