@@ -113,15 +113,19 @@ pub(super) fn is_memory_only(path: &Path) -> io::Result<bool> {
 
 /// Bytes that this user can still write on the file system of `path`.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
-    let found = file_system(path)?;
-    Ok(found.f_bavail.saturating_mul(u64::try_from(found.f_frsize).unwrap_or(0)))
+    Ok(available_and_size_bytes(&file_system(path)?).0)
 }
 
 /// The size of the file system of `path`, without the free blocks that it reserves. `df` computes its percentage so.
 pub(super) fn size_bytes(path: &Path) -> io::Result<u64> {
-    let found = file_system(path)?;
-    let blocks = found.f_blocks.saturating_sub(found.f_bfree.saturating_sub(found.f_bavail));
-    Ok(blocks.saturating_mul(u64::try_from(found.f_frsize).unwrap_or(0)))
+    Ok(available_and_size_bytes(&file_system(path)?).1)
+}
+
+/// The counts are in fragments. `f_bsize` is only the preferred size of a transfer.
+fn available_and_size_bytes(found: &libc::statfs) -> (u64, u64) {
+    let bytes = |blocks: u64| blocks.saturating_mul(u64::try_from(found.f_frsize).unwrap_or(0));
+    let reserved = found.f_bfree.saturating_sub(found.f_bavail);
+    (bytes(found.f_bavail), bytes(found.f_blocks.saturating_sub(reserved)))
 }
 
 fn file_system(path: &Path) -> io::Result<libc::statfs> {
@@ -139,4 +143,17 @@ fn file_system(path: &Path) -> io::Result<libc::statfs> {
 pub fn files_to_fill(path: &Path) -> io::Result<u64> {
     let found = file_system(path)?;
     Ok(if found.f_type == libc::EXT4_SUPER_MAGIC { found.f_blocks.div_ceil(1 << 32) } else { 1 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_counted_in_fragments_where_transfers_are_larger_as_on_virtiofs() {
+        let mut found = file_system(Path::new("/")).unwrap();
+        (found.f_bsize, found.f_frsize) = (1 << 20, 4096);
+        (found.f_blocks, found.f_bfree, found.f_bavail) = (100, 30, 25);
+        assert_eq!(available_and_size_bytes(&found), (25 * 4096, 95 * 4096));
+    }
 }
