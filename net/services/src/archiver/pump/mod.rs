@@ -17,8 +17,7 @@ mod state;
 mod unlogged;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem::discriminant;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -148,6 +147,15 @@ impl From<Error> for Failure {
     }
 }
 
+/// For a job of which only some run at once: the index of its queue, and that number.
+fn scarce(job: Job) -> Option<(usize, usize)> {
+    match job {
+        Job::Deliver(_) => Some((0, DELIVERIES_MAX)),
+        Job::Copy(_) => Some((1, COPIES_MAX)),
+        _ => None,
+    }
+}
+
 /// The service that uploads one node's feeds. Share it by reference or `Rc` between [`Pump::run`] and other calls on the same thread.
 pub struct Pump {
     archive: Archive,
@@ -176,13 +184,13 @@ impl Pump {
         let runtime = &**self.archive.runtime();
         let (mut running, mut resting) = (BTreeSet::new(), BTreeMap::new());
         let mut jobs = FuturesUnordered::new();
+        let start = |job: Job| async move { (job, self.work(job).await) };
         loop {
             // `due_jobs` consumes the news.
             let has_news = self.has_news();
-            for job in self.due_jobs(&running, &mut resting) {
-                running.insert(job);
-                jobs.push(async move { (job, self.work(job).await) });
-            }
+            let (due, mut queues) = self.due_jobs(&running, &mut resting);
+            running.extend(due.iter().copied());
+            jobs.extend(due.into_iter().map(start));
             let is_idle = !has_news && running.iter().all(|it| it.table().is_none());
             let mut turn = runtime.sleep(if is_idle { self.idle_turn() } else { self.turn() });
             loop {
@@ -190,8 +198,13 @@ impl Pump {
                     Either::Left(_) => break,
                     Either::Right((None, _)) => break turn.await,
                     Either::Right((Some((job, result)), _)) => {
-                        // A busy table's next segment does not wait for the next turn.
-                        let continues = matches!(job, Job::Deliver(_)) && result.is_ok();
+                        // Neither a queued job nor a busy table's next segment waits for the next turn.
+                        let queue = scarce(job).filter(|_| result.is_ok());
+                        let next = queue.and_then(|(index, _)| queues[index].pop_front());
+                        let continues =
+                            matches!(job, Job::Deliver(_)) && result.is_ok() && next.is_none();
+                        running.extend(next);
+                        jobs.extend(next.map(start));
                         running.remove(&job);
                         resting.insert(job, runtime.elapsed() + self.finished(job, result));
                         if continues || is_idle && self.has_news() {
@@ -256,8 +269,13 @@ impl Pump {
         !self.state.borrow().awake.is_empty()
     }
 
-    /// `resting` has the time from which each job may run again.
-    fn due_jobs(&self, running: &BTreeSet<Job>, resting: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
+    /// The jobs to start, and the queues of those that wait for a [`scarce`] place. `resting` has the time from which
+    /// each job may run.
+    fn due_jobs(
+        &self,
+        running: &BTreeSet<Job>,
+        resting: &mut BTreeMap<Job, Duration>,
+    ) -> (Vec<Job>, [VecDeque<Job>; 2]) {
         let (runtime, mut state) = (self.archive.runtime(), self.state.borrow_mut());
         let now = runtime.elapsed();
         state.start_interval(now, self.options.interval);
@@ -269,20 +287,24 @@ impl Pump {
         state.errors.retain(|job, _| wanted.contains(job) || *job == Job::Heartbeat);
         resting.retain(|job, until| *until > now || wanted.contains(job));
 
-        let is_ready =
-            |job: &Job| !running.contains(job) && resting.get(job).is_none_or(|it| *it <= now);
-        let mut due: Vec<_> = wanted.into_iter().filter(is_ready).collect();
-        // The job that has waited longest gets a scarce place first.
-        due.sort_by_key(|job| resting.get(job).copied());
-        for (kind, limit) in [(Job::Deliver(0), DELIVERIES_MAX), (Job::Copy((0, 0)), COPIES_MAX)] {
-            let is_kind = |job: &Job| discriminant(job) == discriminant(&kind);
-            let mut count = running.iter().filter(|job| is_kind(job)).count();
-            due.retain(|job| {
-                count += usize::from(is_kind(job));
-                !is_kind(job) || count <= limit
-            });
+        // The job that has waited longest gets a scarce place first. A new job has waited for no time.
+        let waiting = wanted.into_iter().filter(|job| !running.contains(job));
+        let mut due = Vec::from_iter(waiting.map(|job| (*resting.entry(job).or_insert(now), job)));
+        due.retain(|(since, _)| *since <= now);
+        due.sort_unstable();
+        let (mut starting, mut counts, mut queues) =
+            (Vec::new(), [0; 2], [const { VecDeque::new() }; 2]);
+        running.iter().filter_map(|job| scarce(*job)).for_each(|(index, _)| counts[index] += 1);
+        for (_, job) in due {
+            match scarce(job) {
+                Some((index, limit)) if counts[index] >= limit => queues[index].push_back(job),
+                place => {
+                    place.into_iter().for_each(|(index, _)| counts[index] += 1);
+                    starting.push(job);
+                }
+            }
         }
-        due
+        (starting, queues)
     }
 
     /// Records a job's result, and returns how long the job rests.

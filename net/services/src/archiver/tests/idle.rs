@@ -88,6 +88,27 @@ fn a_thousand_idle_tables_cost_at_most_twice_the_requests_of_ten() {
 }
 
 #[test]
+fn two_thousand_new_tables_are_all_restorable_within_an_interval() {
+    let mut setup = Setup::vouching(1);
+    setup.pump_options = PumpOptions::default();
+    let (Setup { world, model, .. }, pump) = (&setup, setup.pump(0..NODES));
+    let test = async {
+        for table in 0..2000 {
+            model.add_empty_table(100 + table);
+            if table % 100 == 99 {
+                world.pause(100).await;
+            }
+        }
+        let created_micros = world.now_micros();
+        pump.flush(None, Duration::from_secs(600)).await.unwrap();
+        let millis = (world.now_micros() - created_micros) / 1000;
+        println!("the last table was archived after {millis} ms");
+        assert!(pump.stats().tables.len() > 2000 && millis < 10_000, "{millis} ms");
+    };
+    world.block_on(beside(pump.run(), test));
+}
+
+#[test]
 fn a_write_wakes_an_idle_table_and_every_second_stays_restorable() {
     let setup = Setup::vouching(2);
     let maintenance = setup.maintenance(brisk());
