@@ -13,7 +13,7 @@
 //! | refuse on arrival | The writes in flight need longer than the target. |
 //! | refuse in the queue | A write has had no effect, and its time is up. That happens if the rate has fallen. |
 //!
-//! A write is never refused if its table has at most [`LOADER_WRITES`] in flight for as long as it waits. The
+//! If a table has at most [`LOADER_WRITES`] in flight, its writes are refused only after [`WAIT_NANOS_MAX`]. The
 //! controller keeps nothing about a table without writes in flight.
 
 use std::cmp::Reverse;
@@ -27,8 +27,11 @@ use super::{Class, Lane};
 
 /// The default target time.
 pub(crate) const TARGET_MILLIS: u32 = 500;
-/// The concurrency up to which a loader is slowed, but never refused.
+/// The concurrency up to which a loader is slowed instead of refused.
 pub(in crate::shard) const LOADER_WRITES: u32 = 256;
+/// The longest that any timed write waits in a lane: half of the time after which its router gives up. The router could
+/// only report an unknown outcome, although the write has had no effect.
+const WAIT_NANOS_MAX: u64 = 5 * Nanos::PER_SECOND;
 /// The part of the target for a write's page reads and quorum, during which it cannot be refused.
 const STARTED_PART: u64 = 3;
 /// The writes of a table that may always have started, which keeps the device busy.
@@ -215,22 +218,27 @@ impl<T> Controller<T> {
     ) -> Vec<(T, Overload)> {
         let (mut expired, target_nanos) = (Vec::new(), self.target_nanos);
         for (table, load) in &mut self.loads {
-            let Some(exceeded_at) = load.exceeded_at else { continue };
             let Some(queue) = load.lane.and_then(|it| self.lanes.get_mut(&it)) else { continue };
             let Some(bottleneck) = queue.bottleneck else { continue };
+            let is_overdue = |it: &Entry<T>| now.since(it.since) > WAIT_NANOS_MAX;
+            let exceeded_at = load.exceeded_at;
+            if exceeded_at.is_none() && !queue.entries.front().is_some_and(is_overdue) {
+                continue;
+            }
             load.measure(target_nanos, now);
             let started_nanos =
                 load.nanos_for(load.writes - load.unstarted).min(target_nanos / STARTED_PART);
             let overload = load.overload(bottleneck, target_nanos);
             let is_late = |it: &mut Entry<T>| {
-                it.since <= exceeded_at && now.since(it.since) + started_nanos > target_nanos
+                Some(it.since) <= exceeded_at && now.since(it.since) + started_nanos > target_nanos
+                    || is_overdue(it)
             };
             while let Some(entry) = queue.entries.pop_front_if(is_late) {
                 if entry.unstarted == Some(*table) {
                     load.unstarted -= 1;
                     expired.push((entry.request, overload));
                 } else if entry.resumed == Some(*table)
-                    && now.since(entry.since) > target_nanos
+                    && now.since(entry.since) > target_nanos.min(WAIT_NANOS_MAX)
                     && has_only_read(&entry.request)
                 {
                     load.resumed -= 1;

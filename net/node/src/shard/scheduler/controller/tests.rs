@@ -290,3 +290,22 @@ fn only_a_lane_that_waits_for_slack_or_for_a_brake_needs_a_timer() {
         assert_eq!(controller.needs_timer(), needs_timer, "{class:?}, {bottleneck:?}");
     }
 }
+
+#[test]
+fn a_loaders_writes_behind_a_lagging_index_are_refused_before_their_router_gives_up() {
+    let (mut controller, since) = (Controller::default(), Nanos(0));
+    let lane = Lane { tenant: Tenant(1), class: Class::Client };
+    for request in 0..25 {
+        controller.admit(1, since, since).unwrap();
+        let (unstarted, resumed) = if request < 20 { (Some(1), None) } else { (None, Some(1)) };
+        controller.push(
+            lane,
+            Entry { since, unstarted, resumed, request },
+            Some(Bottleneck::Index),
+        );
+    }
+    // The last write has had an effect.
+    let expired = [4_999, 5_001]
+        .map(|millis| controller.expire(since + millis * Nanos::PER_MILLI, |it| *it < 24).len());
+    assert_eq!(expired, [0, 24]);
+}
