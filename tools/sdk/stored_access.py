@@ -89,9 +89,11 @@ def confined(site: Site, version: int, facts: dict[str, Any]) -> list[str]:
     role = admin("roles", "put", "shop", "--trust", trust, "--policy", "tenant", "--tag", "tenant=key-1")
     facts |= {"role": role.strip(), "token": issuer_key.token()}
     until(lambda: error_of(lambda: facts.update(session=assume_role(endpoint, facts))) is None)
-    admin("lease", "500ms")
+    # Release 0.5.0 has a command of its own for the lease.
+    lease = ["settings", "lease"] if "  settings  " in site.run("admin", "--help") else ["lease"]
+    admin(*lease, "500ms")
     admin("leading-zones", "0", "--table", "orders")
-    facts |= {"lists": lists(site, node), "leadership": admin("lease") + admin("leading-zones")}
+    facts |= {"lists": lists(site, node), "leadership": admin("leading-zones")}
     # The archive needs a few seconds for the access list and the items.
     time.sleep(10)
     add_to_counter(owner, 1)
@@ -131,8 +133,9 @@ def check(case: unittest.TestCase, site: Site, facts: dict[str, Any]) -> None:
     node = site.start(*site.configure(["a"], more=SETTINGS), "--accept-copy")
     endpoint = check_decisions(case, site, node, facts)
     case.assertEqual(lists(site, node), facts["lists"])
-    leadership = site.run("admin", "lease", *node.at) + site.run("admin", "leading-zones", *node.at)
-    case.assertEqual(leadership, facts["leadership"])
+    case.assertIn("500ms", site.run("admin", "settings", "lease", *node.at))
+    zones = facts["leadership"].removeprefix("the lease is 500 ms\n")
+    case.assertEqual(site.run("admin", "leading-zones", *node.at), zones)
     case.assertEqual(reads(connect(endpoint, facts["session"])), [DENIED, None])
     owner = connect(endpoint, facts["owner"])
     # This call comes first, because an equal retry would store the token again.

@@ -61,6 +61,7 @@ mod rotation;
 mod router;
 mod scrub;
 mod serve;
+mod settings;
 mod split;
 mod split_faults;
 mod standalone_to_cluster;

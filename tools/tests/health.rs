@@ -7,7 +7,7 @@ use forebay_launcher::relay::Way;
 use crate::support::nodes::{Layout, Nodes, wait_for};
 use crate::support::process::{code, forebay, stderr, stdout};
 use crate::support::writers::{create, put_patiently};
-use crate::support::{scratch, text};
+use crate::support::{http, scratch, text};
 
 fn health(nodes: &Nodes, more: &[&str]) -> Output {
     let all = Vec::from_iter(nodes.natives.iter().map(ToString::to_string)).join(",");
@@ -85,10 +85,17 @@ async fn a_bundle_has_no_secret_and_a_node_that_missed_a_rotation_is_named() {
         assert!(!bundle.contains(private), "{private}");
     }
 
-    let renew = "a b c client operator --renew";
-    for (words, reloading) in [("--new-authority", 3), (renew, 2), ("--end-old-authority", 2)] {
-        let output =
-            forebay(&[vec!["certs", text(&certificates)], words.split(' ').collect()].concat());
+    let certs = |words: &str| {
+        forebay(&[vec!["certs", text(&certificates)], words.split(' ').collect()].concat())
+    };
+    let (renew, end) = ("a b c client operator --renew", "--end-old-authority --unchecked");
+    for (words, reloading) in [("--new-authority", 3), (renew, 2), (end, 2)] {
+        if words == end {
+            let refused = certs(&format!("--end-old-authority --node {node}"));
+            let named = nodes.natives.iter().map(|at| stderr(&refused).contains(&at.to_string()));
+            assert_eq!((code(&refused), Vec::from_iter(named)), (2, vec![false, false, true]));
+        }
+        let output = certs(words);
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         for node in (0..reloading).map(|place| nodes.node(place)) {
             let reloads = || node.said().matches("reloaded the certificates").count();
@@ -98,4 +105,8 @@ async fn a_bundle_has_no_secret_and_a_node_that_missed_a_rotation_is_named() {
         }
     }
     wait_until_blamed(&nodes, &secured, 2, "current certificates");
+    wait_for("its own advice", || {
+        let page = http::get(nodes.node(2).http(), "/health").body;
+        page.contains("a step of the CA's rotation") && !page.contains("admin recover")
+    });
 }

@@ -270,7 +270,7 @@ fn a_region_follows_the_rotation_of_another_regions_ca_and_all_expiries_are_metr
     };
     let renew = "node client operator --region us --renew --days 90";
     for (step, (line, authorities)) in
-        [("--new-authority", '2'), (renew, '2'), ("--end-old-authority", '1')]
+        [("--new-authority", '2'), (renew, '2'), ("--end-old-authority --unchecked", '1')]
             .into_iter()
             .enumerate()
     {

@@ -55,7 +55,7 @@ async fn a_replaced_ca_ends_open_connections_and_the_cluster_goes_on() {
     for table in &old {
         put_patiently(table, &item).await;
     }
-    step(&nodes, "--end-old-authority");
+    step(&nodes, &format!("--end-old-authority --node {}", nodes.natives[0]));
     for table in &old {
         let put = table.put(&item).timeout(Duration::from_secs(2)).send().await;
         assert!(put.is_err(), "the old certificate still writes");

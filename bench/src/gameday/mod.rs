@@ -10,6 +10,8 @@
 //! A power-off or a cut lasts up to 2.5 s, or sometimes 7 s, which is long enough for replicas to be replaced. The nodes
 //! have no rebuild delay, a small WAL and a low `split_bytes`, so faults also hit checkpoints and splits. For
 //! `new-addresses` and `new-volumes`, they run on the files of `forebay generate cluster`.
+//!
+//! A long power-off or cut also lasts until `forebay health` has named its node and its cause.
 
 mod ledger;
 mod losses;
@@ -45,7 +47,7 @@ use crate::report::json::{write_json, write_text};
 use crate::runner::Runner;
 use crate::transfers::Load;
 use results::{Injected, Results};
-use schedule::{Fault, Kind};
+use schedule::{Fault, HOLD_LONG, Kind};
 use traffic::Traffic;
 use verify::{Check, until};
 
@@ -82,6 +84,9 @@ pub(crate) struct GamedayArgs {
     /// Operations per second, on a fixed schedule
     #[arg(long, value_name = "OPS_PER_SECOND", default_value_t = 1000, value_parser = count(50..=20_000))]
     rate: u64,
+    /// Let every power-off and cut last long, so that `forebay health` is checked in each
+    #[arg(long, conflicts_with_all = ["previous", "regions", "losses", "lost_zone", "sick_node"])]
+    lasting: bool,
     /// The control: leave out the disks' flushes, so that a power-off must fail the game day
     #[arg(long)]
     skip_flushes: bool,
@@ -187,9 +192,10 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         is_interrupted: &is_interrupted,
         rng: SmallRng::seed_from_u64(seed),
         injected: Vec::new(),
+        diagnosed: Ok(0),
     };
     let recovered = day.run(schedule::rounds(seed, &kinds, args.nodes()));
-    let Day { traffic, injected, .. } = day;
+    let Day { traffic, injected, diagnosed, .. } = day;
     load.iter().for_each(Load::stop);
     let record = traffic.stop(&runtime);
     drop(ends_early);
@@ -200,6 +206,10 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         Check::of("The cluster recovered from every fault", recovered.map_err(|it| it.to_string())),
         verify::responses(&record.ledger),
     ];
+    if diagnosed != Ok(0) {
+        let detail = diagnosed.map(|count| counted(count, "lasting fault"));
+        checks.push(Check::of(verify::HEALTH_CHECK, detail));
+    }
     if checks[0].passed {
         let (table, items) = verify::table(&runtime, &tables[0], &record.ledger);
         let has_lost = !table.passed;
@@ -283,6 +293,8 @@ struct Day<'a> {
     /// Decides which unflushed blocks survive.
     rng: SmallRng,
     injected: Vec<Injected>,
+    /// The faults that `forebay health` has named, or the first that it has not.
+    diagnosed: Result<usize, String>,
 }
 
 impl Day<'_> {
@@ -313,13 +325,13 @@ impl Day<'_> {
         match fault.kind {
             Kind::PowerNode | Kind::PowerZone | Kind::PowerAll => {
                 let lost_bytes = self.site.power_off(&fault.nodes, &mut self.rng)?;
-                self.pause(fault.hold)?;
+                self.hold(fault)?;
                 self.site.boot(&fault.nodes)?;
                 return Ok(lost_bytes);
             }
             Kind::CutLink | Kind::CutZone => {
                 self.site.set_cut([&fault.nodes, &fault.peers], true)?;
-                self.pause(fault.hold)?;
+                self.hold(fault)?;
                 self.site.set_cut([&fault.nodes, &fault.peers], false)?;
             }
             Kind::NewAddresses => {
@@ -363,6 +375,24 @@ impl Day<'_> {
             }
         }
         Ok(0)
+    }
+
+    /// Lets a power-off or a cut last.
+    fn hold(&mut self, fault: &Fault) -> Result<(), BenchError> {
+        let hold = if self.args.lasting { HOLD_LONG } else { fault.hold };
+        let end = self.traffic.elapsed() + hold;
+        // An older release reports less.
+        if hold == HOLD_LONG
+            && self.args.previous.is_none()
+            && let Ok(count) = self.diagnosed
+        {
+            let (nodes, cause) = fault.symptom();
+            let line = verify::diagnosis(self.site, &nodes, cause);
+            line.iter().for_each(|line| eprintln!("{:11}health {line}", ""));
+            self.diagnosed =
+                line.map(|_| count + 1).map_err(|it| format!("{}: {it}", fault.name()));
+        }
+        self.pause(end.saturating_sub(self.traffic.elapsed()))
     }
 
     fn wait_until_recovered(&self) -> Result<(), BenchError> {

@@ -9,7 +9,7 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::fleet::site::ZONES;
 
 /// Longer than `replace_after_seconds`, so that replicas are rebuilt on other nodes.
-const HOLD_LONG: Duration = Duration::from_secs(7);
+pub(super) const HOLD_LONG: Duration = Duration::from_secs(7);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
@@ -68,6 +68,17 @@ impl Fault {
     pub(super) fn finish_upgrade(nodes: usize) -> Fault {
         let (nodes, calm) = (Vec::from_iter(0..nodes), Duration::from_secs(30));
         Fault { kind: Kind::FinishUpgrade, nodes, peers: Vec::new(), calm, hold: Duration::ZERO }
+    }
+
+    /// The nodes that `forebay health` may blame while the fault lasts, and the words of the cause.
+    pub(super) fn symptom(&self) -> (Vec<usize>, &'static str) {
+        match self.kind {
+            // Nothing tells the two ends of a link apart.
+            Kind::CutLink => ([&self.nodes[..], &self.peers].concat(), "is cut off from"),
+            Kind::CutZone => (self.nodes.clone(), "is cut off from"),
+            Kind::PowerAll => (self.nodes.clone(), "is unreachable"),
+            _ => (self.nodes.clone(), "is down"),
+        }
     }
 
     pub(super) fn name(&self) -> String {

@@ -1,7 +1,7 @@
 //! The checks behind the verdict, and the waits for a cluster to recover.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use forebay_launcher::ledger::Verdict;
 use forebay_launcher::process::none_has_died;
@@ -19,6 +19,11 @@ use crate::runner::observe::poll;
 /// How long a cluster without faults may take to serve, or to restore and compare all replicas.
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(100);
+/// How long `forebay health` may take to name a fault, and the pause between its calls.
+const DIAGNOSIS_MAX: Duration = Duration::from_secs(30);
+const DIAGNOSIS_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const HEALTH_CHECK: &str =
+    "The first line of `forebay health` names the node and the cause";
 
 /// One line of the verdict.
 #[derive(Clone, Debug, Serialize)]
@@ -60,6 +65,26 @@ pub(super) fn until<T>(
         none_has_died()?;
         Ok(attempt())
     })
+}
+
+/// Calls `forebay health` until its first line has the cause, and names one of the nodes before any other. Returns that
+/// line, or else the last one.
+pub(super) fn diagnosis(site: &Site, nodes: &[usize], cause: &str) -> Result<String, String> {
+    let (began, names, addresses) = (Instant::now(), site.names(), site.natives());
+    loop {
+        let is_last = began.elapsed() > DIAGNOSIS_MAX;
+        let line = site.health().map_err(|error| error.to_string())?;
+        let subject = line.split_whitespace().nth(1).unwrap_or_default();
+        let is_named = |&it: &usize| names[it] == subject || addresses[it].to_string() == subject;
+        if nodes.iter().any(is_named) && line.contains(cause) {
+            return Ok(format!("after {:.0} s: {line}", began.elapsed().as_secs_f64()));
+        } else if is_last {
+            return Err(format!(
+                "expected \"{cause}\" within {DIAGNOSIS_MAX:?}, but the line is: {line}"
+            ));
+        }
+        std::thread::sleep(DIAGNOSIS_PAUSE);
+    }
 }
 
 /// The serving leader of every group, or an error that names a group without one.

@@ -189,6 +189,14 @@ impl Admission {
         &self.caps
     }
 
+    /// Changes those limits. The partitions lose their saved burst capacity, and the tables keep their shares.
+    pub fn set_caps(&mut self, caps: Caps, now: Nanos) {
+        if std::mem::replace(&mut self.caps, caps) != caps {
+            self.shard = Admission::new(caps, now).shard;
+            self.groups.iter_mut().for_each(|group| group.limits = None);
+        }
+    }
+
     /// Sets a table's capacity. `parts` is this shard's share while no GAC server grants one: a
     /// fraction (numerator, denominator) for reads and one for writes.
     pub fn set_capacity(

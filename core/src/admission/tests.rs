@@ -499,6 +499,27 @@ fn a_throttle_names_its_cause_and_limit() {
 }
 
 #[test]
+fn new_caps_bind_a_partition_that_is_in_use() {
+    let caps = |partition_write_units| Caps { partition_write_units, ..Caps::default() };
+    let mut shard = Admission::new(caps(100), Nanos(0));
+    shard.set_capacity(TABLE, Capacity::OnDemand, [(1, 1); 2], Nanos(0));
+    let entry = Arrival {
+        table: TABLE,
+        group: 3,
+        operation: Operation::Write,
+        minimum: Units::write(0, 1),
+        replicas_allow_burst: false,
+        request_hash: 1,
+    };
+    for (step, units) in (0..).zip([100, 10, 500]) {
+        shard.set_caps(caps(units), Nanos(2 * step * SECOND));
+        let mut served = |now| (0..).take_while(|_| shard.admit(&entry, now).is_ok()).count();
+        served(Nanos(2 * step * SECOND));
+        assert_eq!(served(Nanos((2 * step + 1) * SECOND)) as u64, units);
+    }
+}
+
+#[test]
 fn what_a_partition_saved_waits_while_a_member_elsewhere_has_no_room() {
     let caps = Caps { partition_write_units: 10, shard_units: 300, ..Caps::default() };
     let mut shard = Admission::new(caps, Nanos(0));

@@ -76,7 +76,7 @@ exits! {
 }
 
 /// A fatal error. The message says what happened and what to do.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Failure {
     /// For scripts.
     pub exit: Exit,

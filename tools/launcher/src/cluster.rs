@@ -102,8 +102,8 @@ impl Plan {
     }
 
     /// The configuration of a node with this data directory and certificate name. `more` continues the `[cluster]`
-    /// section, and may add others. A lost node is rebuilt after five seconds, unless `more` sets
-    /// `rebuild_after_seconds`.
+    /// section, and may add others. Unless the node's own lines say otherwise, a lost node is rebuilt without a delay,
+    /// and load splits no partition.
     pub fn config(&self, place: usize, data: &Path, name: &str, more: &str) -> String {
         let Shape { lines, sections, .. } = &self.shape;
         let (native, shards) = (self.natives[place], self.shape.shards[place]);
@@ -113,10 +113,16 @@ impl Plan {
             Speaks::Both => tls_section(&self.certificates, name) + "plain_text = true\n",
             Speaks::Tls => tls_section(&self.certificates, name),
         };
+        let unless_set = |key: &str, value: &str| {
+            let is_set = [lines.as_str(), more, sections].iter().any(|it| it.contains(key));
+            if is_set { String::new() } else { format!("{key} = {value}\n") }
+        };
+        let (splits, delay) =
+            (unless_set("split_by_load", "false"), unless_set("rebuild_after_seconds", "0"));
         let mut text = format!(
             "data = {data:?}\nshards = {shards}\nnative = \"{native}\"\nhttp = \"{}\"\n\
-             memory = \"{memory_mib}MiB\"\npin_cores = false\n{lines}{security}\
-             [cluster]\npeer = \"{}\"\naz = {}\nreplace_after_seconds = 5\n",
+             memory = \"{memory_mib}MiB\"\npin_cores = false\n{splits}{lines}{security}\
+             [cluster]\npeer = \"{}\"\naz = {}\n{delay}",
             self.https[place], self.peers[place], self.zones[place]
         );
         if let Some((_, advertised)) = &self.relay {

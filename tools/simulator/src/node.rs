@@ -245,6 +245,7 @@ pub(super) fn topology(
         version,
         secured: false,
         leadership: Default::default(),
+        settings: Default::default(),
         lineage: Default::default(),
         nodes: (0..nodes).map(node).collect(),
     };

@@ -4,10 +4,13 @@ use std::path::{Path, PathBuf};
 
 use forebay_core::calendar;
 use forebay_net::client::availability::unix_seconds;
-use forebay_net::tls::{self, Role};
+use forebay_net::tls::{self, ClientTls, Role, TlsFiles};
+use forebay_server::admin_client::survey::take_survey;
+use forebay_server::admin_client::{self, describe_all, resolve};
 use forebay_server::console;
-use forebay_server::exit::Failure;
+use forebay_server::exit::{Exit, Failure};
 
+use crate::cli::connection::named_nodes;
 use crate::common::certs::{
     AUTHORITY_DAYS, DAY, DAYS, Holder, ca, check_renewable, client_name, failed, folders, holder,
     host, make_for, needs_grant, operator_name, region_name,
@@ -73,6 +76,13 @@ pub(crate) struct Args {
     /// Remove the old CA from authority.pem, once the new CA has signed all certificates
     #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list", "new_authority"])]
     end_old_authority: bool,
+    /// Any nodes of the cluster; --end-old-authority first checks that all use their renewed certificates [default:
+    /// $FOREBAY_NODE]
+    #[arg(long, value_name = "HOST:PORT,…", requires = "end_old_authority")]
+    node: Option<String>,
+    /// Skip that check, as for a cluster that is stopped
+    #[arg(long, requires = "end_old_authority", conflicts_with = "node")]
+    unchecked: bool,
     /// Only copy the current files to the other folders of `generate cluster`, as every change does
     #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list", "new_authority", "end_old_authority"])]
     update_folders: bool,
@@ -109,7 +119,9 @@ fn change(args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     if args.end_old_authority {
-        ca::end_old(&args.directory)?;
+        ca::end_old(&args.directory, |new_ca| {
+            if args.unchecked { Ok(()) } else { check_nodes(args, new_ca) }
+        })?;
         console::note(
             "install the new authority.pem on every node and client, and send the nodes SIGHUP",
         );
@@ -148,6 +160,34 @@ fn change(args: &Args) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Fails unless every node of the cluster presents a certificate of the CA in the file `new_ca`. The others would reject
+/// a node that has missed its renewal.
+fn check_nodes(args: &Args, new_ca: &Path) -> Result<(), Failure> {
+    let refuse = |words: String| Failure::new(Exit::Usage, format!("nothing was changed: {words}"));
+    let named = named_nodes(args.node.as_deref()).ok_or_else(|| {
+        let advice = "name the cluster with --node HOST:PORT, so that its certificates in use are checked, or add --unchecked";
+        refuse(advice.to_owned())
+    })?;
+    admin_client::use_operator_certificate(&args.directory)?;
+    let nodes = take_survey(&named.map(resolve).collect::<Result<Vec<_>, _>>()?)?.nodes;
+    let operator = TlsFiles::in_directory(&args.directory, "operator");
+    admin_client::use_certificate(ClientTls::read(&TlsFiles {
+        authority: new_ca.to_owned(),
+        ..operator
+    })?);
+    let responses = describe_all(&Vec::from_iter(nodes.iter().map(|it| it.shards[0])));
+    let lines = nodes.iter().zip(responses).filter_map(|(node, response)| {
+        Some(format!("\n  {}: {}", node.label, response.err()?.message))
+    });
+    match String::from_iter(lines) {
+        lines if lines.is_empty() => Ok(()),
+        lines => Err(refuse(format!(
+            "these nodes have not shown a certificate of the new CA. Install their renewed certificates and send them \
+             SIGHUP, or add --unchecked if they are down:{lines}"
+        ))),
+    }
 }
 
 /// A note if the files that were `made` include a CA, because the operator may have named the wrong directory.

@@ -1,11 +1,12 @@
 //! How every command names a cluster: `--node` and `--certificates`, or their environment variables.
 
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use forebay_core::message::ErrorCause;
+use forebay_net::admin::NodeDescription;
 use forebay_server::address::{list, reachable};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{admin_client, identity};
@@ -17,6 +18,11 @@ static NODE_VARIABLE: LazyLock<Option<String>> =
 static CERTIFICATES_VARIABLE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
     std::env::var_os("FOREBAY_CERTIFICATES").filter(|it| !it.is_empty()).map(PathBuf::from)
 });
+
+/// The nodes in a command's `--node`, or else in the environment. It assumes no local node.
+pub(crate) fn named_nodes(flag: Option<&str>) -> Option<impl Iterator<Item = &str>> {
+    flag.or(NODE_VARIABLE.as_deref()).map(list)
+}
 
 /// The options for connecting to a cluster.
 #[derive(Clone, Debug, clap::Args)]
@@ -85,16 +91,28 @@ impl Connection {
     }
 }
 
-/// The first address that responds, and has the cluster whose id was given; or else the last.
+/// The first address that responds, and has the cluster whose id was given; or else the last. A node that is cut off, or
+/// cannot store its node list, may not know where the others are, so it is chosen only if no other responds.
 fn first_reachable<'a>(nodes: impl Iterator<Item = &'a str>) -> &'a str {
     let all = Vec::from_iter(nodes);
-    let Some((last, others)) = all.split_last() else { return "" };
-    let is_reachable = |node: &&&str| {
-        reachable(node).is_ok_and(|at| {
-            TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok()
-                && !admin_client::identify(at)
-                    .is_err_and(|it| identity::given().is_some() || it.cause == ErrorCause::Stalled)
-        })
+    if all.len() < 2 {
+        return all.first().unwrap_or(&"");
+    }
+    let responds = |at: &SocketAddr| {
+        TcpStream::connect_timeout(at, Duration::from_secs(1)).is_ok()
+            && !admin_client::identify(*at)
+                .is_err_and(|it| identity::given().is_some() || it.cause == ErrorCause::Stalled)
     };
-    others.iter().find(is_reachable).unwrap_or(last)
+    let is_outdated = |it: NodeDescription| {
+        it.clustered && (it.instance.is_list_unstored || it.reached_leader().is_none())
+    };
+    let mut fallback = None;
+    for node in &all {
+        let Some(at) = reachable(node).ok().filter(responds) else { continue };
+        if !admin_client::describe(at).is_ok_and(is_outdated) {
+            return node;
+        }
+        fallback.get_or_insert(node);
+    }
+    fallback.unwrap_or(&all[all.len() - 1])
 }

@@ -139,7 +139,7 @@ pub(crate) fn configs(config: &NodeConfig, nodes: u32, began_alone: bool) -> Vec
             TlsFiles::in_directory(&certificates, &format!("node-{}", place + 1))
         }),
         // A simulated failure shows its rebuilds at once.
-        rebuild_after_seconds: None,
+        rebuild_after_seconds: 0,
         // The nodes share the cores.
         pin_cores: false,
         cluster: Some(ClusterPlace {
@@ -241,6 +241,7 @@ impl Cluster {
             version: ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes: self.file.migrate(&entries),
         });
@@ -437,8 +438,9 @@ mod tests {
         };
         file.places = [1, 2, 3].map(|n| format!("{:032x}", u128::from_be_bytes([n; 16]))).into();
         let start = |nodes, present: [u8; 3]| {
-            let (cluster_id, version, secured, lineage, leadership) = Default::default();
-            let list = Topology { cluster_id, version, secured, lineage, leadership, nodes };
+            let (cluster_id, version, secured, lineage, leadership, settings) = Default::default();
+            let list =
+                Topology { cluster_id, version, secured, lineage, leadership, settings, nodes };
             let next = present.map(node).into_iter().fold(list.clone(), Topology::restarted);
             assert_eq!(list.merged(&next).unwrap(), next, "no stored list undoes the change");
             next.nodes

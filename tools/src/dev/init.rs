@@ -62,7 +62,7 @@ pub(super) fn start(args: &Args, supervisor: Supervisor) -> Result<(Link, Superv
     }
     let ((events, received), (fail, failure)) = (channel(), channel());
     let is_initialized = Arc::new(AtomicBool::new(seeds.is_empty()));
-    let (Supervisor { signals, announce }, flag) = (supervisor, Arc::clone(&is_initialized));
+    let (Supervisor { signals, announce, file }, flag) = (supervisor, Arc::clone(&is_initialized));
     let (certificates, throttles) = (args.tls.then(|| certificates(&args.data)), args.throttle);
     let unfinished = args.data.join("unfinished-tables");
     let mut tables = Tables { seeds, throttles, nodes: Vec::new(), certificates, unfinished };
@@ -96,7 +96,7 @@ pub(super) fn start(args: &Args, supervisor: Supervisor) -> Result<(Link, Superv
     };
     let hooks = DevHooks { logs_all: args.log_requests, is_initialized, reset: Arc::new(reset) };
     let announce = Box::new(move |line| _ = ready.send(Event::Ready(line)));
-    Ok((Link { hooks, failure }, Supervisor { signals, announce }))
+    Ok((Link { hooks, failure }, Supervisor { signals, announce, file }))
 }
 
 fn key_of(schema: &KeySchema, item: &Item) -> Item {

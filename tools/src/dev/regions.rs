@@ -93,8 +93,11 @@ pub(super) fn run(args: &Args, count: u16) -> Result<(), Failure> {
     let start = |at| {
         let (args, announced, (sender, signals)) =
             (args_of(args, at, count), announced.clone(), channel());
-        let supervisor =
-            Supervisor { signals, announce: Box::new(move |line| _ = announced.send((at, line))) };
+        let supervisor = Supervisor {
+            signals,
+            announce: Box::new(move |line| _ = announced.send((at, line))),
+            file: None,
+        };
         Region {
             signals: sender,
             thread: std::thread::spawn(move || run_cluster(args, supervisor)),

@@ -54,6 +54,16 @@ fn a_node_list_keeps_its_leases_and_leading_zones() {
 }
 
 #[test]
+fn a_node_list_keeps_its_cluster_settings() {
+    assert_round_trip::<Topology>(&json!({
+        "cluster_id": ([1; 16]),
+        "version": 18,
+        "settings": {"revision": 2, "values": {"archive.allowed_buckets": ["/a"], "balance": false, "shard_units": 7}},
+        "nodes": [],
+    }));
+}
+
+#[test]
 fn the_access_list_keeps_the_source_of_an_issuers_keys_and_the_policy_of_a_future_stream() {
     assert_round_trip::<Entry>(&json!({"issuer": {
         "id": 4, "url": "https://id.example.com", "keys": "{}",

@@ -53,7 +53,7 @@ impl Generated {
         let text =
             generated_config(&path, data).map_err(|source| BenchError::File { path, source })?;
         Ok(format!("{SETTINGS}{text}")
-            .replace("[cluster]\n", &format!("[cluster]\nreplace_after_seconds = 5\n{lines}"))
+            .replace("[cluster]\n", &format!("[cluster]\n{lines}"))
             .replace("[archive]\n", "[archive]\ninterval_seconds = 1\n"))
     }
 

@@ -14,6 +14,7 @@ mod sickness;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
@@ -200,10 +201,11 @@ impl Site {
             [NATIVE_PORT, HTTP_PORT, PEER_PORT].map(|at| (port.address(), at).into());
         let plan = &mut self.plan;
         (plan.natives[node], plan.https[node], plan.peers[node]) = (native, http, peer);
-        let delay =
-            self.region.rebuild_after_seconds.map(|it| format!("rebuild_after_seconds = {it}\n"));
         let sharing = if self.region.shares_zones { "share_zones = true\n" } else { "" };
-        let delay = delay.unwrap_or_default() + sharing;
+        let delay = format!(
+            "rebuild_after_seconds = {}\n{sharing}",
+            self.region.rebuild_after_seconds.unwrap_or(0)
+        );
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
         let seconds = if self.region.has_losses { LOSSES_ARCHIVE_INTERVAL.as_secs() } else { 1 };
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = {seconds}\n");
@@ -429,6 +431,21 @@ impl Site {
     /// What `forebay status` prints about a node. It needs none of the node's shards.
     pub(crate) fn status(&self, node: usize) -> Result<String, BenchError> {
         self.run(&self.program, &format!("status --http {}", self.servers[node].node.http))
+    }
+
+    /// The first line of `forebay health`, with all nodes named as in `operator.env`. If no node responds, it is the
+    /// command's error.
+    pub(crate) fn health(&self) -> Result<String, BenchError> {
+        let mut command = Command::new(&self.program);
+        command.args(["health", "--node", &self.names().join(",")]).stdin(Stdio::null());
+        command
+            .args(self.generated.iter().map(|it| format!("--certificates={}", it.certificates())));
+        sys::prepare_child(&mut command, None);
+        let ran = command.output();
+        let ran =
+            ran.map_err(|source| BenchError::Io { what: "running `forebay health`", source })?;
+        let text = [ran.stdout, ran.stderr].concat();
+        Ok(String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned())
     }
 
     /// Starts another program beside the clients, with a new directory for its log. Its words may name `input`, a file

@@ -9,7 +9,7 @@
 //! cluster. It passes if:
 //! * no call of boto3 fails from 10 s after the fault on, and at most 1 % of its eventually consistent Gets are then
 //!   over 2 s old;
-//! * within 30 s, `forebay status` names the node and the cause;
+//! * within 30 s, `forebay status` names the node and the cause, and then the first line of `forebay health` does;
 //! * every group gets three storage replicas on the other nodes;
 //! * the responses and the table agree with the ledger.
 
@@ -107,6 +107,12 @@ fn play(
     site.sicken(node, sickness, rng)?;
     ballast.into_iter().for_each(|it| it.start(runtime));
     let reported = Check::of("Status names the cause", await_cause(site, node, sickness, fault_s));
+    let cause = match sickness {
+        Sickness::Dead => "is down",
+        Sickness::Paused => "did not respond",
+        _ => status_words(sickness),
+    };
+    let diagnosed = Check::of(verify::HEALTH_CHECK, verify::diagnosis(site, &[node], cause));
     let healed = until("waiting for three current replicas", || current_groups(site, node));
     let healed = healed.map(|groups| {
         format!("{groups} groups have three on the other nodes after {:.0} s", now_s() - fault_s)
@@ -114,7 +120,19 @@ fn play(
     let healed = Check::of("Replicas are replaced", healed.map_err(|it| it.to_string()));
     // A call on a connection to a dead node ends only at boto3's timeout, and must succeed then.
     let calls = calls_since(now_s().max(fault_s + REPORT_S))?;
-    Ok(application::judge(&calls, fault_s, GRACE_S).into_iter().chain([reported, healed]).collect())
+    Ok(application::judge(&calls, fault_s, GRACE_S)
+        .into_iter()
+        .chain([reported, diagnosed, healed])
+        .collect())
+}
+
+fn status_words(sickness: Sickness) -> &'static str {
+    match sickness {
+        Sickness::Dead | Sickness::Paused => "UNREACHABLE",
+        Sickness::Full => "disk is full",
+        Sickness::Hung => "disk hangs",
+        Sickness::LargeOut | Sickness::LargeIn => "loses large packets",
+    }
 }
 
 /// Waits until another node's status has a line with the sick node and the cause. A node must also know of its own hang,
@@ -125,12 +143,7 @@ fn await_cause(
     sickness: Sickness,
     fault_s: f64,
 ) -> Result<String, String> {
-    let cause = match sickness {
-        Sickness::Dead | Sickness::Paused => "UNREACHABLE",
-        Sickness::Full => "disk is full",
-        Sickness::Hung => "disk hangs",
-        Sickness::LargeOut | Sickness::LargeIn => "loses large packets",
-    };
+    let cause = status_words(sickness);
     let name = &site.names()[node];
     loop {
         let line_of = |node: usize, subject: &str| {

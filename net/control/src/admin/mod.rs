@@ -27,7 +27,7 @@ use forebay_dynamodb::backup::{BackupCall, BackupResult};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditCommand, Record};
-use crate::cluster::{LeadershipChange, Topology, TopologyNode};
+use crate::cluster::{FileSettings, LeadershipChange, SettingsChange, Topology, TopologyNode};
 use crate::frame::{self, SendBuf};
 use crate::quotas::{QuotaCommand, QuotaUsage};
 use crate::recover::{RecoverAnswer, RecoverCommand};
@@ -186,6 +186,8 @@ pub enum AdminCommand {
     Recover(Box<RecoverCommand>),
     /// Changes the leaders' lease duration, or the zones preferred for leaders.
     Leadership(LeadershipChange),
+    /// Changes the cluster settings. Only for the shard that leads the system group.
+    Settings(SettingsChange),
     /// Reports the node's time of day.
     Time {
         /// Also lets data expire by that time, although the clocks have jumped to it.
@@ -275,6 +277,15 @@ pub struct NodeDescription {
     pub cluster_keys: Vec<KeyId>,
 }
 
+impl NodeDescription {
+    /// The client address of the system group's leader, if this node receives its heartbeats.
+    #[must_use]
+    pub fn reached_leader(&self) -> Option<SocketAddr> {
+        let leader = self.system_leader.filter(|leader| !self.missed.contains(leader))?;
+        self.topology.as_ref()?.native(forebay_core::liveness::Peer(leader))
+    }
+}
+
 /// Facts about a node's running process and its data directory. They distinguish the process from another one with the
 /// same node id or address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -297,6 +308,11 @@ pub struct Instance {
     /// The address of the node's HTTP port, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
+    /// The cluster settings in the node's file, as of its start or its last SIGHUP.
+    pub file: FileSettings,
+    /// Whether the node has been unable to store the node list that it reports, as when its disk hangs. It does not act
+    /// on that list yet.
+    pub is_list_unstored: bool,
 }
 
 /// One node's view of another node, or of itself.

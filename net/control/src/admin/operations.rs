@@ -8,7 +8,7 @@ use forebay_dynamodb::transfer::{Direction, TransferAction};
 use super::{AdminAnswer, AdminCommand, HoldCommand, KeyCommand, SECRETS_DENIED};
 use super::{ArchiveCommand as Arch, RegionCommand as Reg, RestoreCommand as Res};
 use crate::audit::AuditCommand;
-use crate::cluster::LeadershipChange;
+use crate::cluster::{LeadershipChange, SettingsChange};
 use crate::quotas::QuotaCommand;
 use crate::recover::{RecoverCommand as Rec, RecoverStep};
 use crate::rights::{Limit, RightsCommand};
@@ -92,6 +92,8 @@ impl AdminCommand {
             Maintenance { .. }                       => row!(Operator, [Accepted], Change "SetMaintenance"),
             Leadership(LeadershipChange::Lease(_))   => row!(Operator, [Accepted], Change "SetLease"),
             Leadership(_)                            => row!(Operator, [Accepted], Change "SetLeadingZones"),
+            Settings(SettingsChange::Set(..))        => row!(Operator, [Accepted], Change "SetSetting"),
+            Settings(SettingsChange::Adopt(_))       => row!(Operator, [Accepted], Routine "AdoptSettings"),
             FinishUpgrade                            => row!(Operator, [Accepted], Always "FinishUpgrade"),
             EndPlainText                             => row!(Operator, [Accepted], Change "EndPlainText"),
             Groups                                   => row!(Operator, [Groups],   Never),

@@ -78,7 +78,10 @@ impl SystemState {
             }
         }
         match known {
-            Known::Nodes(nodes) => return Ok((1, nodes)),
+            Known::Nodes(nodes) => {
+                nodes.iter().for_each(|list| self.archiving.learn_settings(&list.settings));
+                return Ok((1, nodes));
+            }
             Known::Drains(nodes) => self.drains.set(&self.context, &mut self.placement, nodes),
             Known::Maintenance(nodes) => {
                 self.maintenance.until = nodes.into_iter().collect();

@@ -12,7 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `tables` | the catalog of tables and partitions; table creation, deletion, settings, indexes, streams, splits, quotas |
-//! | `nodes` | the node list and its valid changes: addresses, drains, shard counts, maintenance |
+//! | `nodes` | the node list and its valid changes: addresses, drains, shard counts, maintenance, cluster settings |
 //! | `placement` | which members each group should have |
 //! | `balance` | where to move replicas and leaders |
 //! | `archive` | the backup archive's state; tables being restored; deleted tables that are not fully archived |
@@ -81,6 +81,7 @@ pub use nodes::location::Location;
 use nodes::maintenance::Maintenance;
 pub use nodes::names::NameError;
 pub use nodes::resize::Resize;
+pub use nodes::settings::{ClusterSettings, FileSettings, Setting, SettingsChange, Value, Values};
 pub use nodes::topology::node_of;
 pub use nodes::topology::{Joined, Topology, TopologyError, TopologyNode, peer_of};
 pub use nodes::{name_of, with_newest_version, with_node};
@@ -323,10 +324,17 @@ impl SystemState {
     pub fn set_nodes(&mut self, topology: Arc<Topology>) {
         self.placement.set_nodes(&topology);
         self.placement.moving.enable(self.balances);
+        self.archiving.learn_settings(&topology.settings);
         self.context.topology = Some(topology);
         self.drains.apply(&self.context, &mut self.placement);
         self.maintenance.apply(&self.context, &mut self.placement);
         nodes::leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
+    }
+
+    /// Turns automatic rebalancing on or off.
+    pub fn set_balances(&mut self, balances: bool) {
+        self.balances = balances;
+        self.placement.moving.enable(balances);
     }
 
     /// Does a bounded amount of the pending background work. The shard calls this function in every turn of its event

@@ -13,6 +13,7 @@ mod homes;
 mod keys;
 mod maintenance;
 mod restores;
+mod settings;
 mod splits;
 
 use forebay_core::version::ClusterVersion;
@@ -50,6 +51,7 @@ fn topology() -> Arc<Topology> {
         version: ClusterVersion::NEWEST,
         secured: false,
         leadership: Default::default(),
+        settings: Default::default(),
         lineage: Default::default(),
         nodes: (0..NODES).map(node).collect(),
     })

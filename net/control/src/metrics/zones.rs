@@ -46,7 +46,7 @@ impl ZonesStatus {
         let warning = farthest.filter(|(_, nanos)| **nanos + spare > usable).map(|(far, nanos)| {
             format!(
                 "the lease of {} ms is too short for the round trip of {:.0} ms to zone {far}; \
-                 run `forebay admin lease {}ms`",
+                 run `forebay admin settings lease {}ms`",
                 leadership.lease_millis,
                 millis(*nanos),
                 ZonesStatus::suitable_lease_millis(*nanos)

@@ -33,6 +33,10 @@ const AGAIN: Duration = Duration::from_secs(600);
 pub(super) const NO_CLUSTER_ADVICE: &str = "this node is in no cluster yet; when all nodes are running, create \
     one with `forebay admin init HOST:PORT …`, or add this node to an existing one with `forebay admin join`";
 
+/// Either side may be the one with the outdated files.
+const CERTIFICATE_ADVICE: &str = "TLS with other nodes fails because of a certificate; install the current \
+    certificates and authority.pem on the node that has missed a renewal or a step of the CA's rotation, and send it SIGHUP";
+
 /// The cause of an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
@@ -187,6 +191,10 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str, nanos: u64) -> 
                     reasons.push(words);
                 }
             }
+            // TLS fails before a peer can give a reason.
+            if reasons.is_empty() {
+                return (strong, CERTIFICATE_ADVICE.to_owned());
+            }
             (strong, format!("the other nodes reject this node ({})", reasons.join("; ")))
         }
         Cause::DiskFull => (
@@ -315,8 +323,9 @@ mod tests {
         assert_eq!(check(10).why, "no_quorum");
         assert!(check(10).what.contains("3 groups"));
         let wrong = forebay_core::message::peer::HelloRefusal::WrongCertificate;
-        lost.refused_by_peers[wrong.index()].add(2);
         lost.refused_by_peers_boottime_nanoseconds.set(9 * SECOND);
+        assert_eq!(check(10).advice, CERTIFICATE_ADVICE);
+        lost.refused_by_peers[wrong.index()].add(2);
         let refused = check(10);
         assert_eq!(refused.why, "refused_by_peers");
         assert!(refused.advice.contains("wrong_certificate"), "{refused:?}");

@@ -26,7 +26,9 @@ use forebay_storage::log::{
 use forebay_storage::overlay;
 use forebay_storage::store::CHECKPOINT_INTERVAL_NANOS;
 
-use crate::replication::{DEAD_AFTER_NANOS, SnapshotSettings};
+use crate::replication::{
+    DEAD_AFTER_NANOS, FileSettings, Setting, SnapshotSettings, Value, Values,
+};
 use crate::tls::TlsFiles;
 
 /// Where a node listens for native clients unless told otherwise; shard n takes this port plus n.
@@ -123,10 +125,6 @@ const COMPARE_SECONDS: u32 = 60;
 
 /// DynamoDB's: a member that is replaced has its copy within minutes, and a table's load is spread over shards.
 const SPLIT_BYTES: u64 = 10 << 30;
-/// Halves of less are not worth a group each.
-const SPLIT_BYTES_MIN: u64 = 64 << 10;
-/// Units a second that a partition can be said to give.
-const CAP_MAX: u64 = 10_000_000;
 
 /// Less than what supervisors give a process before they kill it, 90 s for most.
 const STOP_WAIT_SECONDS: u32 = 60;
@@ -237,17 +235,19 @@ pub struct NodeConfig {
     pub write_queue_millis: u32,
     /// The least time between two deliveries to a global index.
     pub index_linger_millis: u32,
-    /// What partitions and each shard give. The same for all nodes.
+    /// What partitions and each shard give.
     pub caps: Caps,
     /// A node of the cluster that is silent for so long is replaced, where this one decides that.
     pub replace_after_seconds: u32,
-    /// An absent node's data is copied after this long. None: as soon as it is replaced.
-    pub rebuild_after_seconds: Option<u32>,
+    /// An absent node's data is copied after this long. 0: as soon as it is replaced.
+    pub rebuild_after_seconds: u32,
     /// Members and leads are spread over the nodes without being asked, where this one decides that.
     pub balance: bool,
     /// Two replicas of a group may share a zone while another zone is lost, where this node decides that. Acknowledged
     /// writes may then be in that zone only.
     pub share_zones: bool,
+    /// What the node reports about its file, beside [`NodeConfig::cluster_settings`].
+    pub file_settings: FileSettings,
     /// A node that is told to stop waits so long at most until its groups can go on without it.
     pub stop_wait_seconds: u32,
     /// The node's place in a cluster. None: it stands alone.
@@ -326,14 +326,15 @@ impl NodeConfig {
             compress: true,
             compare_seconds: COMPARE_SECONDS,
             split_bytes: SPLIT_BYTES,
-            split_by_load: false,
+            split_by_load: true,
             write_queue_millis: crate::shard::WRITE_QUEUE_MILLIS,
             index_linger_millis: 60,
             caps: Caps::default(),
             replace_after_seconds: (DEAD_AFTER_NANOS / Nanos::PER_SECOND) as u32,
-            rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),
+            rebuild_after_seconds: REBUILD_AFTER_SECONDS,
             balance: true,
             share_zones: false,
+            file_settings: FileSettings::default(),
             stop_wait_seconds: STOP_WAIT_SECONDS,
             cluster: None,
             cluster_id: None,
@@ -352,6 +353,23 @@ impl NodeConfig {
     #[must_use]
     pub fn data_dirs(&self) -> Vec<PathBuf> {
         std::iter::once(&self.data_dir).chain(&self.more_data_dirs).cloned().collect()
+    }
+
+    /// Its values of the cluster settings. The shards use them only while the cluster has none of its own.
+    #[must_use]
+    pub fn cluster_settings(&self) -> Values {
+        Values::from([
+            Setting::REPLACE_AFTER.with(Value::Number(self.replace_after_seconds.into())),
+            Setting::REBUILD_AFTER.with(Value::Number(self.rebuild_after_seconds.into())),
+            Setting::SHARE_ZONES.with(Value::Flag(self.share_zones)),
+            Setting::BALANCE.with(Value::Flag(self.balance)),
+            Setting::SPLIT_BYTES.with(Value::Number(self.split_bytes)),
+            Setting::SPLIT_BY_LOAD.with(Value::Flag(self.split_by_load)),
+            Setting::READ_UNITS.with(Value::Number(self.caps.partition_read_units)),
+            Setting::WRITE_UNITS.with(Value::Number(self.caps.partition_write_units)),
+            Setting::SEARCH_BYTES.with(Value::Number(self.caps.partition_search_bytes)),
+            Setting::SHARD_UNITS.with(Value::Number(self.caps.shard_units)),
+        ])
     }
 
     /// Checks every value by itself and against the others. Call [`NodeConfig::budget`] as well
@@ -438,22 +456,7 @@ impl NodeConfig {
         }
         within("scrub_seconds", self.scrub_seconds.into(), 0, SCRUB_SECONDS_MAX.into())?;
         within("compare_seconds", self.compare_seconds.into(), 0, SCRUB_SECONDS_MAX.into())?;
-        if self.split_bytes > 0 {
-            within("split_bytes", self.split_bytes, SPLIT_BYTES_MIN, u64::MAX)?;
-        }
-        within("partition_read_units", self.caps.partition_read_units, 1, CAP_MAX)?;
-        within("partition_write_units", self.caps.partition_write_units, 1, CAP_MAX)?;
-        within("partition_search_bytes", self.caps.partition_search_bytes, 1 << 20, 1 << 40)?;
-        within("shard_units", self.caps.shard_units, 1, 100 * CAP_MAX)?;
-        // Less than a restart takes would copy for nothing; a month is for ever.
-        let seconds = self.replace_after_seconds.into();
-        within("replace_after_seconds", seconds, 2, 30 * 86_400)?;
-        within(
-            "rebuild_after_seconds",
-            self.rebuild_after_seconds.unwrap_or(0).into(),
-            0,
-            30 * 86_400,
-        )?;
+        Setting::check_all(&self.cluster_settings()).or_else(|(field, why)| refuse(field, why))?;
         within("stop_wait_seconds", self.stop_wait_seconds.into(), 0, 86_400)?;
         let pacing = &self.checkpoint;
         within("checkpoint_seconds", pacing.interval_seconds.into(), 1, 86_400)?;

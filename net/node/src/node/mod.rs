@@ -54,7 +54,7 @@ use crate::operator::{
     ControlConfig, ControlError, ControlServer, NodeSource, RoleSource, boottime_nanos,
 };
 use crate::replication::state_transfer::CopyBudget;
-use crate::replication::{Joined, Topology, TopologyNode};
+use crate::replication::{ClusterSettings, FileSettings, Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};
 use crate::tls::{
@@ -171,6 +171,8 @@ pub struct Node {
     is_held: bool,
     /// Its name in the node list.
     name: Arc<Mutex<Option<String>>>,
+    /// Those of the last node list.
+    settings: Arc<Mutex<ClusterSettings>>,
     /// Changes to the cluster's list of nodes, as the shards learn of them.
     joins: mpsc::Receiver<Joined>,
 }
@@ -214,6 +216,7 @@ impl Node {
             stop,
             control: None,
             roles: Arc::default(),
+            settings: Arc::default(),
             tls,
             handshaker: None,
             directory,
@@ -433,6 +436,7 @@ impl Node {
         self.guard.with(|it| it.set_own(topology.identity()));
         let own = topology.member(&self.directory.node_id().to_be_bytes());
         *self.name.lock().unwrap_or_else(PoisonError::into_inner) = own.map(TopologyNode::name);
+        *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = topology.settings.clone();
         if let Some(tls) = self.tls.as_ref().filter(|_| topology.secured) {
             tls.accept_plain_text(false);
         }
@@ -459,6 +463,20 @@ impl Node {
     pub fn distrust_clock(&mut self) {
         for shard in &mut self.shards {
             let _ = shard.told.try_send(ShardMessage::ClockMayStop);
+            shard.waker.wake();
+        }
+    }
+
+    /// The cluster settings, which stay current for threads beside the shards.
+    #[must_use]
+    pub fn cluster_settings(&self) -> Arc<Mutex<ClusterSettings>> {
+        Arc::clone(&self.settings)
+    }
+
+    /// Changes what the node reports about its file. The shards keep the values that they use.
+    pub fn report_file(&mut self, file: &Arc<FileSettings>) {
+        for shard in &mut self.shards {
+            let _ = shard.told.try_send(ShardMessage::File(Arc::clone(file)));
             shard.waker.wake();
         }
     }

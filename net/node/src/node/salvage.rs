@@ -583,6 +583,7 @@ fn list_of_nodes(
         version,
         secured: false,
         leadership: Default::default(),
+        settings: Default::default(),
         lineage,
         nodes: vec![node],
     };

@@ -26,6 +26,7 @@ use super::shard_tls::ShardTls;
 use super::standalone::{self, Unopened};
 use super::{Incoming, NodeError, Outgoing, log_span};
 use super::{driveless, memlock, rights_file};
+use crate::admin::Instance;
 use crate::frame;
 use crate::lane::{Receiver, Waker, Wakeup};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
@@ -220,7 +221,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         }
         let topology = machine.shard.replication().and_then(|known| known.topology().cloned());
         let hold = ShardMessage::Hold(machine.shard.is_held());
-        let is_stopping = machine.shard.describe().instance.is_stopping;
+        let Instance { is_stopping, file, .. } = machine.shard.describe().instance;
         plan.policy = Arc::clone(machine.shard.policy());
         // Drop the old shard and ring first: that closes the connections, frees the memory, and ends the last
         // writes.
@@ -234,6 +235,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         let Some(shard) = shard else { return Ok(()) };
         machine.shard = shard;
         machine.shard.deliver(hold, Nanos(boottime_nanos()));
+        machine.shard.deliver(ShardMessage::File(Arc::new(file)), Nanos(boottime_nanos()));
         if let Some(topology) = topology {
             let told = ShardMessage::Topology { topology, bootstrap: false };
             machine.shard.deliver(told, Nanos(boottime_nanos()));
@@ -380,9 +382,8 @@ fn open_shard(
     shard.set_hash_seed(config.hash_seed);
     shard.set_caps(config.caps);
     shard.set_replace_after(u64::from(config.replace_after_seconds) * Nanos::PER_SECOND);
-    shard.set_rebuild_after(
-        config.rebuild_after_seconds.map(|it| u64::from(it) * Nanos::PER_SECOND),
-    );
+    let rebuild_after_nanos = u64::from(config.rebuild_after_seconds) * Nanos::PER_SECOND;
+    shard.set_rebuild_after((rebuild_after_nanos > 0).then_some(rebuild_after_nanos));
     shard.set_copy_budget(plan.copy_budget.clone());
     shard.give_back_after(forebay_storage::store::UNUSED_NANOS);
     shard.set_balance(config.balance);
@@ -398,6 +399,9 @@ fn open_shard(
     shard.enable_audit();
     shard.set_guard(plan.guard.clone(), config.cluster_id);
     shard.deliver(ShardMessage::Policy(Arc::clone(&plan.policy)), Nanos(boottime_nanos()));
+    let mut file = config.file_settings.clone();
+    file.values.extend(config.cluster_settings());
+    shard.deliver(ShardMessage::File(Arc::new(file)), Nanos(boottime_nanos()));
     shard.set_siblings(plan.siblings.clone());
     let drive = plan.directory.drive_path(plan.shard);
     let first = plan.directory.shards().find(|it| plan.directory.drive_path(*it) == drive);
@@ -602,7 +606,7 @@ impl Machine for Hosted {
             }
             publish(&self.counters, &self.metrics);
             if let Some(tls) = &mut self.tls {
-                tls.observe(&self.shard);
+                tls.observe(&self.shard, &self.metrics, now);
             }
             if let Some(maintenance) = &mut self.maintenance {
                 maintenance.step(&mut self.shard, &self.metrics, now);

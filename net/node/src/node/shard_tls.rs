@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::lane::Receiver;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
+use crate::metrics::ShardMetrics;
 use crate::shard::{Shard, Shown};
 use crate::tls::{Adopted, Arrival, Dial, Layer, NodeTls, Role, Secured, TlsRefusal};
 
@@ -48,6 +49,8 @@ pub(crate) struct ShardTls {
     plain: HashSet<ConnId>,
     /// Greetings that did not fit their certificates, as far as they were counted here.
     wrong_nodes: u64,
+    /// The node's handshakes with peers that had failed because of a certificate at the last look.
+    peer_certificates: u64,
 }
 
 impl ShardTls {
@@ -69,6 +72,7 @@ impl ShardTls {
             next_token: 0,
             plain: HashSet::new(),
             wrong_nodes: 0,
+            peer_certificates: 0,
         }
     }
 
@@ -166,7 +170,11 @@ impl ShardTls {
     }
 
     /// Counts what the links alone can see. Now and then.
-    pub(crate) fn observe(&mut self, shard: &Shard) {
+    pub(crate) fn observe(&mut self, shard: &Shard, metrics: &ShardMetrics, now: Nanos) {
+        let failed = self.tls.refusals().peer_certificates();
+        if failed > std::mem::replace(&mut self.peer_certificates, failed) {
+            metrics.refused_by_peers_boottime_nanoseconds.set(now.0.max(1));
+        }
         let Some(replication) = shard.replication() else { return };
         let refused = &replication.mesh.links.counters().refused;
         let wrong = refused[HelloRefusal::WrongCertificate.index()];

@@ -141,8 +141,9 @@ pub use status::MemberStatus;
 
 // The node list, from which replication learns its peers.
 pub use crate::cluster::{
-    DEAD_AFTER_NANOS, Joined, Leadership, LeadershipChange, Lineage, Location, MEMBERS_WANTED,
-    Resize, Topology, TopologyError, TopologyNode, peer_of,
+    ClusterSettings, DEAD_AFTER_NANOS, FileSettings, Joined, Leadership, LeadershipChange, Lineage,
+    Location, MEMBERS_WANTED, Resize, Setting, SettingsChange, Topology, TopologyError,
+    TopologyNode, Value, Values, peer_of,
 };
 
 /// The most reports from the store (such as "this WAL record is durable") that one turn passes to the Paxos replicas.

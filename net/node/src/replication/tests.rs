@@ -90,6 +90,7 @@ fn topology() -> Topology {
         version,
         secured: false,
         leadership: Default::default(),
+        settings: Default::default(),
         lineage: Default::default(),
         nodes: (0..NODES).map(node).collect(),
     }

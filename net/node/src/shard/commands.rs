@@ -33,7 +33,11 @@ impl Shard {
 
     /// A message from a shard of this node arrived.
     pub fn deliver(&mut self, message: ShardMessage, now: Nanos) {
+        let has_list = matches!(message, ShardMessage::Topology { .. });
         self.control.deliver(&mut self.groups, &mut self.requests, message, now);
+        if has_list {
+            self.apply_cluster_settings();
+        }
         self.apply_capacities();
     }
 
@@ -183,7 +187,7 @@ impl Shard {
 
     /// Sets whether hot partitions are split, or only reported.
     pub fn set_split_by_load(&mut self, splits: bool) {
-        self.items.metering.hot.splits = splits;
+        self.items.metering.set_split_by_load(splits);
     }
 
     /// Sets for how long an overloaded table's writes may wait before further ones are refused.

@@ -8,7 +8,7 @@ use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableDescription;
 
 use crate::audit::Record;
-use crate::cluster::{CapacityNotice, Topology};
+use crate::cluster::{CapacityNotice, FileSettings, Topology};
 use crate::quotas::{QuotaStates, UsageReport};
 use crate::rights::Policy;
 
@@ -150,6 +150,8 @@ pub enum ShardMessage {
     AcceptTime,
     /// Suspends or resumes the dialing of peers, as the node's [locator](crate::locator) decides.
     Hold(bool),
+    /// The node has read its configuration file.
+    File(Arc<FileSettings>),
     /// The node is about to stop. The shard finds out whether its groups keep their quorums, and
     /// publishes the result in its metrics.
     Leave,

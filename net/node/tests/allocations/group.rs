@@ -179,6 +179,7 @@ impl Bench {
             version,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes,
         };

@@ -159,6 +159,7 @@ impl Cluster {
             version: ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes,
         };

@@ -273,6 +273,9 @@ impl Shared {
             match shake_accepted(&mut stream, Arc::clone(config), usize::MAX, seat).await {
                 Ok(shaken) => secured = Some(shaken),
                 Err(error) => {
+                    if let (PortKind::Peer, ShakeError::Records(records)) = (which, &error) {
+                        self.tls.refusals().note_of_peer(records.refusal());
+                    }
                     let (whom, hint) = (format!("{whom} at {from}"), tls_required(which));
                     return reject(stream, &error, self.tls.refusals(), &whom, &hint).await;
                 }
@@ -315,6 +318,7 @@ impl Shared {
                 Err(ref error @ ShakeError::Records(ref records)) => {
                     let words = || format!("the peer at {to}: {error}");
                     self.tls.refusals().count(records.refusal(), words);
+                    self.tls.refusals().note_of_peer(records.refusal());
                     return None;
                 }
                 Err(_) => return None,

@@ -22,6 +22,7 @@ const COUNT: usize = TlsRefusal::ALL.len();
 pub struct Refusals {
     counts: [AtomicU64; COUNT],
     handshakes: AtomicU64,
+    peer_certificates: AtomicU64,
     last: Mutex<[Option<String>; COUNT]>,
 }
 
@@ -32,6 +33,23 @@ impl Refusals {
         if let Ok(mut last) = self.last.try_lock() {
             last[refusal as usize] = Some(detail());
         }
+    }
+
+    /// Notes why a handshake with another node has failed. A client's failure says nothing about this node's links.
+    pub(crate) fn note_of_peer(&self, refusal: TlsRefusal) {
+        use TlsRefusal::{BadCertificate, Expired, NotYetValid, RefusedByPeer, UnknownAuthority};
+        if matches!(
+            refusal,
+            BadCertificate | Expired | NotYetValid | RefusedByPeer | UnknownAuthority
+        ) {
+            self.peer_certificates.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// The handshakes with other nodes in which either side has rejected the other's certificate.
+    #[must_use]
+    pub fn peer_certificates(&self) -> u64 {
+        self.peer_certificates.load(Relaxed)
     }
 
     pub(crate) fn shaken(&self) {

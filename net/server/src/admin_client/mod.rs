@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 
 use forebay_core::identity::Affiliation;
 use forebay_core::message::{ErrorCause, ErrorCode, Kind};
-use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::admin::{AdminAnswer, AdminCommand, MovesStatus, NodeDescription};
 use forebay_net::replication::TopologyNode;
 use forebay_net::tls::{ClientTls, TlsFiles};
 use forebay_services::{CallError, Reply};
@@ -48,7 +48,8 @@ pub fn use_operator_certificate(directory: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn use_certificate(tls: ClientTls) {
+/// Uses TLS from now on, with this certificate.
+pub fn use_certificate(tls: ClientTls) {
     *CERTIFICATES.lock().unwrap_or_else(PoisonError::into_inner) = Some(tls);
 }
 
@@ -95,14 +96,30 @@ pub fn ask_all(
     addresses: &[SocketAddr],
     command: &AdminCommand,
 ) -> Vec<Result<AdminAnswer, Failure>> {
+    in_parallel(addresses, |address| ask(*address, command))
+}
+
+/// Like [`ask_all`], for [`describe`].
+pub fn describe_all(addresses: &[SocketAddr]) -> Vec<Result<NodeDescription, Failure>> {
+    in_parallel(addresses, |address| describe(*address))
+}
+
+/// Gives each item a thread, so that silent servers cost one timeout in all. Returns the results in order.
+pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     std::thread::scope(|scope| {
-        let asked: Vec<_> =
-            addresses.iter().map(|address| scope.spawn(move || ask(*address, command))).collect();
-        let answer = |thread: std::thread::ScopedJoinHandle<'_, _>| {
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        };
-        asked.into_iter().map(answer).collect()
+        let threads = Vec::from_iter(items.iter().map(|item| scope.spawn(|| work(item))));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     })
+}
+
+/// The moves and the maintenance that the system group's leader reports. They are empty if the node that is `known`
+/// reaches no leader, because commands that show them must work in that case too.
+pub fn moves(known: &NodeDescription) -> MovesStatus {
+    match known.reached_leader().map(|leader| ask(leader, &AdminCommand::Moves)) {
+        Some(Ok(AdminAnswer::Moves(moves))) => moves,
+        _ => MovesStatus::default(),
+    }
 }
 
 /// Why a command was not carried out.

@@ -1,11 +1,12 @@
 //! Asks a cluster for its nodes, and which of them are down.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use forebay_core::liveness::Peer;
-use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::admin::NodeDescription;
 
-use super::{KeptConnection, ask_all, unexpected};
+use super::{KeptConnection, describe_all};
 use crate::exit::{Exit, Failure};
 
 pub(crate) use forebay_services::canary::{Survey, SurveyedNode};
@@ -31,14 +32,30 @@ pub(crate) fn poll_survey(
 
 /// Asks these nodes at once. The first one that responds provides the list.
 pub fn take_survey(addresses: &[SocketAddr]) -> Result<Survey, Failure> {
-    let (mut described, mut failure) = (Vec::new(), None);
-    for (at, answer) in addresses.iter().zip(ask_all(addresses, &AdminCommand::Describe)) {
-        match answer {
-            Ok(AdminAnswer::Node(node)) => described.push((*at, *node)),
-            Ok(_) => _ = failure.get_or_insert(unexpected(*at)),
-            Err(error) => _ = failure.get_or_insert(error),
-        }
-    }
+    survey_from(addresses, &describe_all(addresses))
+}
+
+/// Like [`take_survey`], and also returns the response of each node in the survey. No address is asked twice.
+pub fn describe_cluster(
+    named: &[SocketAddr],
+) -> Result<(Survey, Vec<Result<NodeDescription, Failure>>), Failure> {
+    let responses = describe_all(named);
+    let survey = survey_from(named, &responses)?;
+    let listed = || survey.nodes.iter().map(|node| node.shards[0]);
+    let others = Vec::from_iter(listed().filter(|at| !named.contains(at)));
+    let all = named.iter().zip(responses).chain(others.iter().zip(describe_all(&others)));
+    let all = BTreeMap::from_iter(all);
+    let responses = listed().map(|at| all[&at].clone()).collect();
+    Ok((survey, responses))
+}
+
+fn survey_from(
+    addresses: &[SocketAddr],
+    responses: &[Result<NodeDescription, Failure>],
+) -> Result<Survey, Failure> {
+    let described = addresses.iter().zip(responses);
+    let described = Vec::from_iter(described.filter_map(|(at, it)| Some((*at, it.clone().ok()?))));
+    let failure = responses.iter().find_map(|it| it.as_ref().err()).cloned();
     let member = described.iter().find(|(_, node)| !node.clustered || node.topology.is_some());
     match (member.and_then(|(at, first)| survey_of(*at, first, &described)), failure) {
         (Some(survey), _) => Ok(survey),

@@ -44,10 +44,6 @@ pub struct ArchiveConfig {
     pub on_demand: Option<ArchiveSettings>,
 }
 
-/// A backlog must hold a few of the largest writes, and a slice of the base.
-const BACKLOG_BYTES_MIN: u64 = 1 << 20;
-const RATE_MIN: u64 = 64 << 10;
-
 /// An entry of `allowed_buckets`.
 pub fn bucket_url(text: &str) -> Result<String, String> {
     absolute_url(text)
@@ -59,8 +55,9 @@ impl FileArchive {
         let invalid = |problem: &str| format!("[archive]: {problem}");
         let url = self.url.as_deref().map(absolute_url).transpose().map_err(|it| invalid(&it))?;
         let allowed_buckets = self.allowed_buckets.iter().map(|it| bucket_url(it));
-        let allowed_buckets =
+        let mut allowed_buckets: Vec<String> =
             allowed_buckets.collect::<Result<_, _>>().map_err(|it| invalid(&it))?;
+        allowed_buckets.sort();
         let defaults = default_settings(url.clone().unwrap_or_default());
         let bytes = |size: Option<ByteSize>, default| size.map_or(default, |size| size.0);
         let settings = ArchiveSettings {
@@ -97,25 +94,6 @@ impl FileArchive {
             (
                 is_s3 || !names_server,
                 "endpoint, region and path_style need a url that begins with s3://",
-            ),
-            (
-                (100..=120_000).contains(&settings.interval_millis),
-                "interval_seconds must be 0.1 to 120",
-            ),
-            ((1..=36_500).contains(&settings.retention_days), "retention_days must be 1 to 36500"),
-            (
-                self.full_read_days.is_none_or(|it| (1..=36_500).contains(&it)),
-                "full_read_days must be 1 to 36500",
-            ),
-            (settings.verify_seconds > 0, "verify_seconds must be at least 1"),
-            (settings.backlog_bytes >= BACKLOG_BYTES_MIN, "backlog_bytes must be at least 1MiB"),
-            (
-                settings.copy_bytes_per_second >= RATE_MIN,
-                "copy_bytes_per_second must be at least 64KiB",
-            ),
-            (
-                settings.verify_bytes_per_second >= RATE_MIN,
-                "verify_bytes_per_second must be at least 64KiB",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {

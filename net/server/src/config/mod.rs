@@ -8,6 +8,7 @@ pub mod auto;
 pub mod canary;
 pub mod colocated;
 pub mod dynamodb;
+pub mod edits;
 pub mod encryption;
 pub mod huge_pages;
 pub mod ports;
@@ -22,6 +23,7 @@ use forebay_core::size::ByteSize;
 use forebay_core::text;
 use forebay_net::node::config::{ClusterPlace, ConfigError, DurableMode, NodeConfig};
 use forebay_net::node::plan::Auto;
+use forebay_net::replication::{FileSettings, Setting, Value, Values};
 use forebay_net::tls::TlsFiles;
 use serde::Deserialize;
 
@@ -43,6 +45,7 @@ pub struct NodeFile {
     pub planned: Planned,
     pub archive: ArchiveConfig,
     pub encryption: FileEncryption,
+    pub(crate) settings: FileSettings,
     pub(crate) log_format: Format,
 }
 
@@ -256,7 +259,30 @@ pub(crate) fn parse(text: &str) -> Result<NodeFile, String> {
         Planned::here(keys, &mut node, &mut colocated).with_heap(archive.settings.as_ref());
     node.validate().map_err(|error| with_line(text, &error))?;
     planned.check()?;
-    Ok(NodeFile { node, colocated, planned, archive, encryption, log_format })
+    let values = cluster_settings(&node, &colocated, &archive);
+    Setting::check_all(&values).map_err(|(name, problem)| format!("{name} {problem}"))?;
+    let written = edits::keys_of(text)?.into_keys().filter(|it| values.contains_key(it)).collect();
+    let settings = FileSettings { values, written };
+    Ok(NodeFile { node, colocated, planned, archive, encryption, settings, log_format })
+}
+
+fn cluster_settings(node: &NodeConfig, roles: &ColocatedConfig, archive: &ArchiveConfig) -> Values {
+    let mut values = node.cluster_settings();
+    let servers = roles.gac_servers.map_or(0, |it| it.get() as u64);
+    let buckets = archive.allowed_buckets.iter().cloned().collect();
+    values.extend([
+        Setting::GAC_SERVERS.with(Value::Number(servers)),
+        Setting::ALLOWED_BUCKETS.with(Value::Places(buckets)),
+    ]);
+    values.extend(archive.settings.iter().flat_map(Setting::of_archive));
+    values
+}
+
+/// The default of every cluster setting.
+pub fn default_cluster_settings() -> Values {
+    let settings = Some(crate::archive::default_settings(String::new()));
+    let archive = ArchiveConfig { settings, ..ArchiveConfig::default() };
+    cluster_settings(&NodeConfig::new(PathBuf::new()), &ColocatedConfig::default(), &archive)
 }
 
 /// Prevents exposing a node without TLS by accident.
@@ -327,19 +353,13 @@ impl FileConfig {
             config.cluster = Some(ClusterPlace { az, peer, advertise });
             config.cluster_id = file.id;
             set(&mut config.replace_after_seconds, file.replace_after_seconds);
-            // By itself, `replace_after_seconds` is also when the copies begin.
-            let delay =
-                config.rebuild_after_seconds.filter(|_| file.replace_after_seconds.is_none());
-            config.rebuild_after_seconds = file.rebuild_after_seconds.or(delay);
+            set(&mut config.rebuild_after_seconds, file.rebuild_after_seconds);
             set(&mut config.balance, file.balance);
             set(&mut config.share_zones, file.share_zones);
             set(&mut config.stop_wait_seconds, file.stop_wait_seconds);
         }
         config.snapshot_bytes_per_second = bytes(self.snapshot_bytes_per_second);
-        // By itself, a shard's fixed rate is the only limit.
-        let budget =
-            config.rebuild_bytes_per_second.filter(|_| self.snapshot_bytes_per_second.is_none());
-        config.rebuild_bytes_per_second = bytes(self.rebuild_bytes_per_second).or(budget);
+        set(&mut config.rebuild_bytes_per_second, bytes(self.rebuild_bytes_per_second).map(Some));
         set(&mut config.compress, self.compress);
         set(&mut config.scrub_seconds, self.scrub_seconds);
         set(&mut config.compare_seconds, self.compare_seconds);
@@ -415,8 +435,7 @@ mod tests {
 
     #[test]
     fn the_sample_is_the_defaults_with_and_without_its_comments() {
-        let expected =
-            NodeConfig { split_by_load: true, ..NodeConfig::new("/var/lib/forebay".into()) };
+        let expected = NodeConfig::new("/var/lib/forebay".into());
         let sample = SAMPLE
             .replace("shards = \"auto\"", "# shards = 1")
             .replace("memory = \"auto\"", "# memory = \"512MiB\"")
@@ -464,12 +483,30 @@ mod tests {
     }
 
     #[test]
-    fn an_explicit_time_of_replacement_has_no_delay_unless_one_is_set() {
-        let head = "data = \"d\"\ninsecure = true\n[cluster]\npeer = \"127.0.0.1:4800\"\n";
-        let delay = |lines| parse(&format!("{head}{lines}")).unwrap().rebuild_after_seconds;
-        assert_eq!(delay(""), Some(600));
-        assert_eq!(delay("replace_after_seconds = 5"), None);
-        assert_eq!(delay("replace_after_seconds = 5\nrebuild_after_seconds = 9"), Some(9));
+    fn no_limit_of_rebuilds_changes_the_default_of_another() {
+        let text = "data = \"d\"\ninsecure = true\nsnapshot_bytes_per_second = \"1GiB\"\n\
+                    [cluster]\npeer = \"127.0.0.1:4800\"\nreplace_after_seconds = 5";
+        let config = parse(text).unwrap();
+        assert_eq!(config.rebuild_after_seconds, 600);
+        assert_eq!(config.rebuild_bytes_per_second, Some(512 << 20));
+    }
+
+    #[test]
+    fn every_cluster_setting_has_a_default_and_a_key_of_its_name_in_the_file() {
+        let sample = super::samples::sample(super::samples::RoleName::Node);
+        let lines = sample.lines().map(|line| line.trim_start_matches("# "));
+        let is_key = |line: &&str| {
+            line.starts_with('[') && !line.contains(' ') || line.split(' ').nth(1) == Some("=")
+        };
+        let keys = edits::keys_of(&Vec::from_iter(lines.filter(is_key)).join("\n")).unwrap();
+        for Setting { name, .. } in Setting::ALL {
+            assert!(keys.contains_key(*name), "{name}");
+            assert!(default_cluster_settings().contains_key(*name), "{name}");
+        }
+        let text = "data = \"d\"\nshard_units = 7\n[archive]\nurl = \"/a\"\nretention_days = 9";
+        let FileSettings { values, written } = super::parse(text).unwrap().settings;
+        assert_eq!(Vec::from_iter(written), ["archive.retention_days", "shard_units"]);
+        assert_eq!(values["archive.retention_days"], Value::Number(9));
     }
 
     #[test]

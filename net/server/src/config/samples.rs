@@ -87,7 +87,6 @@ memory = "auto"
 # checkpoint_rest_microseconds = 4000
 
 # In a cluster, the most that the node sends and receives per second, in total, to rebuild or move replicas.
-# Default: 512MiB, or no limit if snapshot_bytes_per_second is set.
 # rebuild_bytes_per_second = "512MiB"
 
 # In a cluster, the most that each shard sends, and receives, per second to rebuild or move replicas. Default: the
@@ -106,12 +105,12 @@ memory = "auto"
 # the others. Each shard compares up to 64 groups at a time; 0 disables comparisons.
 # compare_seconds = 60
 
-# A partition that grows beyond this size is split in two while it serves; 0 disables splits by size.
+# Cluster setting. A partition that grows beyond this size is split in two while it serves; 0 disables splits by size.
 # split_bytes = "10GiB"
 
-# Split a partition that is near its throughput limit or dominates its shard, at the key that halves its load.
-# On-demand tables need this to grow. If it is false, the default, `forebay admin heat` only shows the split.
-split_by_load = true
+# Cluster setting. Split a partition that is near its throughput limit or dominates its shard, at the key that halves
+# its load. On-demand tables need this to grow. If it is false, `forebay admin heat` only shows the split.
+# split_by_load = true
 
 # An overloaded shard throttles the DynamoDB API's writes that would take longer than this. Keep it at about half of
 # your applications' timeout; from 10 to 60000.
@@ -121,16 +120,17 @@ split_by_load = true
 # A table with few writes does not wait.
 # index_linger_milliseconds = 60
 
-# A partition's throughput limit in DynamoDB's units per second, unless its table is unmetered
-# (`forebay admin table`). Use the same values on all nodes.
+# Cluster settings. A partition's throughput limit in DynamoDB's units per second, unless its table is unmetered
+# (`forebay admin table`).
 # partition_read_units = 3000
 # partition_write_units = 1000
 
-# The bytes per second that vector searches may read from each replica of a partition, unless its table is unmetered.
+# Cluster setting. The bytes per second that vector searches may read from each replica of a partition, unless its
+# table is unmetered.
 # partition_search_bytes = 1000000000
 
-# Partitions may use their saved burst capacity while their shard serves fewer read units per second than this.
-# A write unit counts as three.
+# Cluster setting. Partitions may use their saved burst capacity while their shard serves fewer read units per second
+# than this. A write unit counts as three.
 # shard_units = 30000
 
 # Run without TLS in a cluster or beyond loopback: traffic is unencrypted, and clients and peers are not
@@ -172,18 +172,17 @@ split_by_load = true
 # advertise = "192.0.2.1:4800"
 # The availability zone. A group's replicas are placed in different zones if there are enough.
 # az = 0
-# After a node has been unreachable for this long, log replicas on other nodes vote in place of its replicas. Use the
-# same values on all nodes. Caution: setting this key without the next, even to 5, removes the rebuild delay.
+# Cluster setting. After a node has been unreachable for this long, log replicas on other nodes vote in place of its
+# replicas.
 # replace_after_seconds = 5
-# After this long, its data is copied too (but see `forebay admin maintenance`). Default: 600, or no delay if
-# replace_after_seconds is set.
+# Cluster setting. After this long, its data is copied too (but see `forebay admin maintenance`); 0 disables the delay.
 # rebuild_after_seconds = 600
-# If false, groups run on two replicas while fewer than three zones have a usable node, so that every acknowledged
-# write is in two zones. If true, they get their third replica in the remaining zones after rebuild_after_seconds, and
-# the loss of a second zone can lose acknowledged writes. Use the same value on all nodes.
+# Cluster setting. If false, groups run on two replicas while fewer than three zones have a usable node, so that every
+# acknowledged write is in two zones. If true, they get their third replica in the remaining zones after
+# rebuild_after_seconds, and the loss of a second zone can lose acknowledged writes.
 # share_zones = false
-# Rebalance replicas and leadership across the nodes automatically, so that a new node gets its share.
-# rebuild_bytes_per_second limits the transfers. Use the same value on all nodes.
+# Cluster setting. Rebalance replicas and leadership across the nodes automatically, so that a new node gets its share.
+# rebuild_bytes_per_second limits the transfers.
 # balance = true
 # After a stop signal, the node keeps serving until its groups can continue without it, for at most this long;
 # 0 disables the wait. A second signal stops the node immediately.
@@ -213,14 +212,14 @@ threads = "auto"
 [gac]
 # Default: the node's port minus 50.
 # native = "127.0.0.1:4650"
-# Only so many of the cluster's nodes have an active server, in different zones; the others are on standby. Then
-# every node needs this section, with the same value. Default: this server is always active.
+# Cluster setting. Only so many of the cluster's nodes have an active server, in different zones; the others are on
+# standby. Then every node needs this section. Default: every server is active.
 servers = 3
 
 # The canary probes every node, and each node's router and DynamoDB API, as a client in this zone. It raises alarms,
 # and stores its results and this node's own counts for `forebay availability`.
 # [canary]
-# If false, it only stores the counts and shows the alarms of others. One probing canary in each zone is enough.
+# If false, it only stores the counts and shows the alarms of others. The canaries of a zone share its probes.
 # probe = true
 # Further endpoints to probe, such as separate routers ("10.0.0.4:4500") or a load balancer ("https://db:8000").
 # routers = []
@@ -228,8 +227,8 @@ servers = 3
 "#;
 
 pub(super) const ARCHIVE: &str = r#"
-# With this section the cluster archives every table, for backups and restores to any second. The cluster stores these
-# values, except for `credentials`, and all nodes follow it. Use the same values on all nodes.
+# With this section the cluster archives every table, for backups and restores to any second. The cluster stores the
+# location, and all nodes follow it. The keys from interval_seconds on are cluster settings.
 # [archive]
 # s3://BUCKET/PREFIX, or a directory that all nodes share. To change it, run `forebay archive stop` first.
 # url = "s3://my-bucket/forebay"
@@ -255,7 +254,7 @@ pub(super) const ARCHIVE: &str = r#"
 # verify_bytes_per_second = "32MiB"
 # How often all objects are downloaded and checked, backups included. `forebay archive status` shows the cost.
 # full_read_days = 7
-# Where the DynamoDB API may export and import tables. Each node needs this list. Default: nowhere.
+# Where the DynamoDB API may export and import tables. Default: nowhere.
 # allowed_buckets = ["s3://my-exports", "s3://my-bucket/imports"]
 "#;
 

@@ -20,7 +20,7 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::locator::Setup;
 use forebay_net::node::Node;
 use forebay_net::node::config::NodeConfig;
-use forebay_net::replication::{Joined, Lineage, Topology, TopologyNode};
+use forebay_net::replication::{FileSettings, Joined, Lineage, Setting, Topology, TopologyNode};
 use forebay_storage::directory::{DataDirectory, DirectoryError, Progress, Request};
 use serde::{Deserialize, Serialize};
 
@@ -96,6 +96,9 @@ pub struct ClusterNode {
     stop_wait: Duration,
     /// None in `dev`, where a pause stops the clocks of all nodes alike.
     clock_source: Option<clock_source::Watch>,
+    /// The cluster settings in its file, and what the log has last said about them.
+    file: Arc<FileSettings>,
+    difference: Option<String>,
 }
 
 /// See [`split_brain`]. It precedes [`open_directory`], after which a recovery cannot be undone. [`start`] reports
@@ -250,6 +253,8 @@ pub fn listen(config: NodeConfig, directory: DataDirectory) -> Result<ClusterNod
         checking,
         stop_wait,
         clock_source: None,
+        file: Arc::new(config.file_settings),
+        difference: None,
         directories,
         notifier: None,
         locator: None,
@@ -420,7 +425,16 @@ impl ClusterNode {
                 tracing::warn!("cannot delete the files of a removed shard: {error}");
             }
         }
+        self.log_difference();
         Ok(())
+    }
+
+    fn log_difference(&mut self) {
+        let difference = self.topology().and_then(|list| self.file.difference(&list.settings));
+        if let Some(words) = difference.as_ref().filter(|_| difference != self.difference) {
+            tracing::warn!("this node {words}");
+        }
+        self.difference = difference;
     }
 
     /// Merges a node list that a shard has received into the stored one.
@@ -473,6 +487,16 @@ fn changes(before: Option<&Topology>, after: &Topology) -> Vec<String> {
         {
             lines.push(format!(
                 "the node at index {place} has presented the certificate node.{name}"
+            ));
+        }
+    }
+    for setting in Setting::ALL {
+        let [old, new] = [before, after].map(|list| list.settings.values.get(setting.name));
+        if let Some((_, new)) = old.zip(new).filter(|(old, new)| old != new) {
+            lines.push(format!(
+                "the cluster setting {} is now {}",
+                setting.name,
+                setting.show(new)
             ));
         }
     }
@@ -552,6 +576,12 @@ impl Running for ClusterNode {
 
     fn reload(&mut self) -> Option<Result<(), Failure>> {
         Some(self.node.reload_certificates()?.map_err(Failure::from))
+    }
+
+    fn report_file(&mut self, file: FileSettings) {
+        self.file = Arc::new(file);
+        self.node.report_file(&self.file);
+        self.log_difference();
     }
 
     fn leave(&mut self) -> Option<Duration> {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, log_span};
-use forebay_net::replication::Topology;
+use forebay_net::replication::{FileSettings, Setting, Topology};
 use forebay_net::tls::NodeTls;
 use forebay_router::gac::GacServer;
 use forebay_router::memds::MemdsServer;
@@ -185,9 +185,13 @@ impl Roles {
 
     /// Puts the GAC server on standby unless this node is among the first few that are up.
     fn choose_gac(&self, node: &Node, topology: &Topology) {
-        if let (Some(gac), Some(servers), Some(own)) =
-            (&self.gac, self.gac_servers, node.topology_node())
-        {
+        if let (Some(gac), Some(own)) = (&self.gac, node.topology_node()) {
+            let setting = topology.settings.number(Setting::GAC_SERVERS);
+            let Some(servers) =
+                setting.map_or(self.gac_servers, |it| NonZeroUsize::new(it as usize))
+            else {
+                return gac.set_standby(false);
+            };
             let down = node.metrics()[0].nodes_down();
             let nodes =
                 topology.nodes.iter().filter(|it| !it.is_gone() && !down.contains(&it.node_id));
@@ -256,6 +260,14 @@ impl Running for Colocated {
 
     fn nodes(&self) -> Vec<&Node> {
         self.node.nodes()
+    }
+
+    fn topology(&self) -> Option<&Topology> {
+        self.node.topology()
+    }
+
+    fn report_file(&mut self, file: FileSettings) {
+        self.node.report_file(file);
     }
 
     /// The roles only have to listen: they are ready after `admin init`, which waits for the node.

@@ -21,7 +21,7 @@ use forebay_core::size::ByteSize;
 use forebay_net::metrics::{ShardMetrics, ShardPhase};
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, cores, log_span};
-use forebay_net::replication::Topology;
+use forebay_net::replication::{ClusterSettings, FileSettings, Topology};
 use forebay_net::ring;
 use forebay_router::router::DynamoDbEndpoint;
 use forebay_services::host;
@@ -29,6 +29,7 @@ use forebay_storage::directory::DataDirectory;
 
 use crate::admin_client::{reload_node_certificate, use_node_certificate};
 use crate::config::archive::ArchiveConfig;
+use crate::config::edits::LoadedFile;
 use crate::exit::{Exit, Failure};
 use crate::logging::{Bar, announce};
 use crate::node::archive::Archivers;
@@ -92,6 +93,8 @@ pub trait Running {
     fn reload(&mut self) -> Option<Result<(), Failure>> {
         None
     }
+    /// Takes the cluster settings in the node's file, which SIGHUP has read again.
+    fn report_file(&mut self, _file: FileSettings) {}
     /// Handles SIGUSR1 (`first`) or SIGUSR2, and returns a log message; None if the server does not
     /// handle them.
     fn user_signal(&mut self, _first: bool) -> Option<String> {
@@ -116,12 +119,14 @@ pub trait Running {
 pub struct Supervisor {
     pub signals: Receiver<&'static str>,
     pub announce: Box<dyn Fn(String) + Send>,
+    /// The server's configuration file, if it has one.
+    pub file: Option<LoadedFile>,
 }
 
 impl Supervisor {
     /// For the only server of a process.
     pub fn of_process() -> Result<Supervisor, Failure> {
-        Ok(Supervisor { signals: listen_for_signals()?, announce: Box::new(announce) })
+        Ok(Supervisor { signals: listen_for_signals()?, announce: Box::new(announce), file: None })
     }
 }
 
@@ -130,7 +135,7 @@ impl Supervisor {
 pub fn run_node(
     config: NodeConfig,
     archive: ArchiveConfig,
-    Supervisor { signals, announce }: Supervisor,
+    Supervisor { signals, announce, file }: Supervisor,
     start: impl FnOnce(NodeConfig, DataDirectory) -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
     preflight::check(std::slice::from_ref(&config))?;
@@ -146,14 +151,14 @@ pub fn run_node(
     tls.iter().try_for_each(use_node_certificate)?;
     let heartbeat = Arc::default();
     let signals = stop_watchdog::start(signals, &heartbeat, running.metrics(), wait_seconds)?;
-    serve(running, archivers, services, &signals, &heartbeat, announce)
+    serve(running, archivers, services, &signals, &heartbeat, file, announce)
 }
 
 /// Runs what `start` makes of several nodes' directories, until a signal or a failure.
 pub fn run_nodes(
     configs: Vec<NodeConfig>,
     archive: ArchiveConfig,
-    Supervisor { signals, announce }: Supervisor,
+    Supervisor { signals, announce, file }: Supervisor,
     start: impl FnOnce(Vec<(NodeConfig, DataDirectory)>) -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
     preflight::check(&configs)?;
@@ -162,16 +167,17 @@ pub fn run_nodes(
     let tls = configs.first().and_then(|config| config.tls.clone());
     let running = start(open_all(configs)?)?;
     tls.iter().try_for_each(use_node_certificate)?;
-    serve(running, archivers, services, &signals, &Heartbeat::default(), announce)
+    serve(running, archivers, services, &signals, &Heartbeat::default(), file, announce)
 }
 
 /// Runs a router, MemDS or GAC server, until a signal or a failure.
 pub(crate) fn run_role(
+    file: Option<LoadedFile>,
     start: impl FnOnce() -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
     let signals = listen_for_signals()?;
     let (archivers, services) = (Archivers::default(), TableServices::default());
-    serve(start()?, archivers, services, &signals, &Heartbeat::default(), announce)
+    serve(start()?, archivers, services, &signals, &Heartbeat::default(), file, announce)
 }
 
 /// Opens or creates the nodes' directories, all at once.
@@ -235,6 +241,7 @@ fn serve(
     mut services: TableServices,
     signals: &Receiver<&'static str>,
     heartbeat: &Heartbeat,
+    file: Option<LoadedFile>,
     announce: impl Fn(String),
 ) -> Result<(), Failure> {
     let _span = match running.native_addrs()[..] {
@@ -306,6 +313,10 @@ fn serve(
                         failure.message
                     ),
                 }
+                if let Some(Err(failure)) = file.as_ref().map(|it| report_edits(&mut *running, it))
+                {
+                    tracing::error!("SIGHUP, the next start would fail: {}", failure.message);
+                }
             }
             Ok(signal @ (USER_1 | USER_2))
                 if let Some(words) = running.user_signal(signal == USER_1) =>
@@ -333,6 +344,17 @@ fn serve(
             }
         }
     }
+}
+
+/// SIGHUP applies no edit of the configuration file, so the log says what does.
+fn report_edits(running: &mut dyn Running, file: &LoadedFile) -> Result<(), Failure> {
+    let cluster =
+        running.topology().map_or_else(ClusterSettings::default, |it| it.settings.clone());
+    file.unapplied_edits(&cluster)?.iter().for_each(|line| tracing::warn!("{line}"));
+    if crate::config::roles::read(&file.path)?.is_none() {
+        running.report_file(crate::config::read(&file.path)?.settings);
+    }
+    Ok(())
 }
 
 /// The archivers first: their last uploads need the shards.
@@ -502,7 +524,7 @@ mod tests {
         announce: impl Fn(String),
     ) -> Result<(), Failure> {
         let (archivers, services) = (Archivers::default(), TableServices::default());
-        serve(node, archivers, services, signals, &Heartbeat::default(), announce)
+        serve(node, archivers, services, signals, &Heartbeat::default(), None, announce)
     }
 
     #[test]

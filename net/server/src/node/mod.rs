@@ -39,6 +39,7 @@ pub mod warnings;
 use std::path::Path;
 
 use crate::address::await_names;
+use crate::config::edits::LoadedFile;
 use crate::config::{self, ports, roles};
 use crate::exit::{Exit, Failure};
 use crate::identity;
@@ -59,13 +60,15 @@ pub fn run(path: &Path, log_format: Option<Format>, consent: Consent) -> Result<
     log_format.map(logging::begin).transpose()?;
     if let Some((role, format)) = await_names(|| roles::read(path))? {
         logging::begin(log_format.unwrap_or(format))?;
-        return role.run(roles::read_names(path)?);
+        return role.run(roles::read_names(path)?, LoadedFile::read(path)?);
     }
     let mut file = await_names(|| config::read(path))?;
     logging::begin(log_format.unwrap_or(file.log_format))?;
     if !consent.offline_upgrade {
         cluster_node::check_version(&file.node)?;
     }
+    let loaded = LoadedFile::read(path)?;
+    file.node.file_settings = file.settings;
     file.node.accept_copy = consent.accept_copy;
     file.node.doubts_clock_jumps = true;
     file.node.encryption = file.encryption.load(&file.node.data_dirs())?;
@@ -75,7 +78,8 @@ pub fn run(path: &Path, log_format: Option<Format>, consent: Consent) -> Result<
     file.planned.log();
     let start_node =
         if file.node.cluster.is_some() { cluster_node::start } else { standalone::start };
-    run_node(file.node, file.archive, Supervisor::of_process()?, |config, directory| {
+    let supervisor = Supervisor { file: Some(loaded), ..Supervisor::of_process()? };
+    run_node(file.node, file.archive, supervisor, |config, directory| {
         let node = start_node(config.clone(), directory)?;
         identity::use_guard(node.nodes()[0].guard().clone());
         Ok(colocated::add_roles(node, config, file.colocated))

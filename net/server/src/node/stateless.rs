@@ -7,6 +7,7 @@ use forebay_router::memds::MemdsServer;
 use forebay_router::role::{RoleError, RoleServer};
 use forebay_router::router::{DynamoDbEndpoint, RouterServer};
 
+use crate::config::edits::LoadedFile;
 use crate::config::roles::Role;
 use crate::exit::{Exit, Failure};
 use crate::names::Resolver;
@@ -14,9 +15,9 @@ use crate::node::lifecycle::{Running, run_role};
 
 impl Role {
     /// Runs it until a signal or a failure, and keeps resolving the `names` in its configuration.
-    pub(crate) fn run(self, names: Vec<String>) -> Result<(), Failure> {
+    pub(crate) fn run(self, names: Vec<String>, file: LoadedFile) -> Result<(), Failure> {
         let mut resolver = None;
-        run_role(|| {
+        run_role(Some(file), || {
             let (list, server): (_, Box<dyn Running>) = match self {
                 Role::Router(config) => {
                     RouterServer::start(config).map(|it| (it.configured(), Box::new(it) as _))?

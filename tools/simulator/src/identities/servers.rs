@@ -125,6 +125,7 @@ impl Servers<'_> {
             version,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage,
             nodes,
         })

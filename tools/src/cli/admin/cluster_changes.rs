@@ -17,15 +17,19 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
 use forebay_net::replication::Topology;
 use forebay_server::admin_client::{
-    accept_plain_text, describe, has_certificate, join, resolve, try_ask, unexpected,
+    accept_plain_text, describe, describe_all, has_certificate, join, resolve, try_ask, unexpected,
 };
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{address, console};
+
+use super::settings;
 
 /// How long the cluster may take to record a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long reachable nodes may take to apply it.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
+/// The same for a node that is cut off from the system group's leader.
+const CUT_OFF_FOLLOW_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&Topology, Failure> {
@@ -98,12 +102,18 @@ pub(super) fn request_change(
     }
 }
 
-/// Activates the newest version, and waits until the reachable nodes have recorded it.
+/// Activates the newest version, takes the first cluster settings from the nodes' files, and waits until the reachable
+/// nodes have recorded both.
 pub(super) fn finish_upgrade(name: &str) -> Result<(), Failure> {
     let newest = ClusterVersion::NEWEST;
     let cluster = resolve(name)?;
-    let is_done = |list: &Topology| list.version >= newest;
-    let (list, begun) = request_change(cluster, &AdminCommand::FinishUpgrade, is_done)?;
+    let known = describe(cluster)?;
+    let before = Some(list_of(cluster, &known)?).filter(|list| list.settings.is_empty());
+    let first = before.map(|list| settings::first_values(&settings::files_of(list))).transpose()?;
+    let is_active = |list: &Topology| list.version >= newest;
+    let (list, begun) = request_change(cluster, &AdminCommand::FinishUpgrade, is_active)?;
+    let list = first.map_or(Ok(list), |first| settings::record(cluster, &first))?;
+    let is_done = |it: &Topology| is_active(it) && it.settings.revision >= list.settings.revision;
     let (id, version) = (u128::from_be_bytes(list.cluster_id), list.version);
     let (follow, nodes) = follow(&list, is_done, &format!("version {version} is active"))?;
     let already = if begun { "" } else { " already" };
@@ -146,12 +156,20 @@ pub(super) fn follow(
 ) -> Result<(usize, usize), Failure> {
     let nodes: Vec<SocketAddr> =
         list.nodes.iter().filter_map(|node| node.native.first().copied()).collect();
-    let (until, mut shown) = (Instant::now() + FOLLOW_MAX, usize::MAX);
+    let (began, mut shown) = (Instant::now(), usize::MAX);
     let (follow, silent) = loop {
         let (mut follow, mut behind, mut silent) = (0, Vec::new(), Vec::new());
-        for node in &nodes {
-            match describe(*node) {
+        for (node, found) in nodes.iter().zip(describe_all(&nodes)) {
+            match found {
+                Ok(found) if found.instance.is_list_unstored => {
+                    silent.push(format!("{node} cannot write to its disk; see `forebay health`"));
+                }
                 Ok(found) if found.topology.as_ref().is_some_and(&is_done) => follow += 1,
+                Ok(found)
+                    if found.reached_leader().is_none() && began.elapsed() > CUT_OFF_FOLLOW_MAX =>
+                {
+                    silent.push(format!("{node} is cut off from the system group's leader"));
+                }
                 Ok(_) => behind.push(node.to_string()),
                 Err(failure) => silent.push(failure.message),
             }
@@ -163,7 +181,7 @@ pub(super) fn follow(
         if behind.is_empty() {
             break (follow, silent);
         }
-        if Instant::now() > until {
+        if began.elapsed() > FOLLOW_MAX {
             let message = format!(
                 "{what}, but {} not recorded that yet: check the logs there",
                 behind.join(", ") + if behind.len() == 1 { " has" } else { " have" }

@@ -323,6 +323,7 @@ mod tests {
             version: ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes,
         };

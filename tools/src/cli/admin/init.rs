@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
-use forebay_net::replication::{LeadershipChange, Lineage, Topology, TopologyNode};
+use forebay_net::replication::{LeadershipChange, Lineage, SettingsChange, Topology, TopologyNode};
 use forebay_server::address::{host_name, is_localhost};
 use forebay_server::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,
@@ -91,9 +91,15 @@ pub(super) fn init(names: &[String], leadership: &LeadershipArgs) -> Result<(), 
             ));
         }
     }
+    // A cluster that an earlier call has begun has its settings.
+    let files = names.iter().zip(&nodes).filter(|_| nodes.iter().all(|it| it.topology.is_none()));
+    let files =
+        Vec::from_iter(files.map(|(name, node)| (name.clone(), node.instance.file.clone())));
+    let settings = super::settings::first_values(&files)?;
     let planned = with_leadership(fresh(names, &addresses, &nodes)?, leadership.changes())?;
+    let planned = with_settings(planned, &settings)?;
     if let Some(first) = first_of(&addresses, &nodes)? {
-        grow(names, &addresses, &nodes, first, leadership)?;
+        grow(names, &addresses, &nodes, first, leadership, &settings)?;
         return apply_leadership(addresses[first], leadership);
     }
     let begun = begun(&addresses, &nodes).map_err(|(address, words)| refuse(&address, &words))?;
@@ -122,6 +128,14 @@ fn with_leadership(
 ) -> Result<Topology, Failure> {
     let changed = changes.try_fold(list, |list, it| Ok(list.with_leadership(&it)?.unwrap_or(list)));
     changed.map_err(|why: String| Failure::new(Exit::Usage, format!("{why}; nothing was changed")))
+}
+
+/// The list of a new cluster, with its first cluster settings. One with an older release gets them in `finish-upgrade`.
+fn with_settings(list: Topology, first: &SettingsChange) -> Result<Topology, Failure> {
+    if list.version < ClusterVersion::V18 {
+        return Ok(list);
+    }
+    Ok(list.with_settings(first).map_err(|why| Failure::new(Exit::Usage, why))?.unwrap_or(list))
 }
 
 /// Gives an existing cluster these settings.
@@ -177,6 +191,7 @@ fn grow(
     nodes: &[NodeDescription],
     first: usize,
     leadership: &LeadershipArgs,
+    settings: &SettingsChange,
 ) -> Result<(), Failure> {
     let own = addresses[first];
     if nodes[first].topology.is_none() {
@@ -191,7 +206,7 @@ fn grow(
         // The other nodes need the lease to join, but their zones exist only afterwards.
         let lease = leadership.changes().filter(|it| matches!(it, LeadershipChange::Lease(_)));
         let alone = fresh(&names[first..=first], &[own], &nodes[first..=first])?;
-        found(own, &with_leadership(alone, lease)?)?;
+        found(own, &with_settings(with_leadership(alone, lease)?, settings)?)?;
     }
     let leader = wait_for_leader(&[own])?;
     for (name, address) in names.iter().zip(addresses).filter(|(_, address)| **address != own) {
@@ -250,6 +265,7 @@ fn fresh(
         version,
         secured: false,
         leadership: Default::default(),
+        settings: Default::default(),
         lineage,
         nodes,
     })

@@ -1,4 +1,4 @@
-//! `admin lease` and `admin leading-zones`: show and change the cluster's settings for leaders.
+//! `admin leading-zones`: shows and changes the zones that are preferred for leaders.
 
 use std::fmt::Write as _;
 
@@ -10,14 +10,7 @@ use forebay_server::exit::Failure;
 
 use super::cluster_changes::{follow, list_of, request_change};
 use crate::cli::connection::Connection;
-use crate::common::leadership::{lease_millis, zone_list};
-
-const LEASE_EXAMPLES: &str = "Examples:
-  forebay admin lease            show the lease
-  forebay admin lease 800ms      for zones that are 200 ms apart
-
-After a leader's node dies, its partitions serve no writes until the lease has expired. A lease of 400ms, the default,
-suits round trips of up to 100 ms. For longer ones, add two round trips. `forebay status` shows the round trips.";
+use crate::common::leadership::zone_list;
 
 const ZONES_EXAMPLES: &str = "Examples:
   forebay admin leading-zones                          show the cluster's zones, and those of single tables
@@ -27,18 +20,6 @@ const ZONES_EXAMPLES: &str = "Examples:
   forebay admin leading-zones --reset                  leaders spread over all zones
 
 `forebay admin nodes` shows each node's zone, and `forebay admin groups` the leaders.";
-
-/// Show or change how long a leader's lease lasts
-#[derive(Debug, clap::Args)]
-#[command(after_help = LEASE_EXAMPLES)]
-pub(super) struct LeaseArgs {
-    /// The new lease, from 400ms to 10s
-    #[arg(value_name = "TIME", value_parser = lease_millis)]
-    millis: Option<u32>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
 
 /// Show or change the zones in which partitions should have their leaders
 #[derive(Debug, clap::Args)]
@@ -57,24 +38,6 @@ pub(super) struct ZonesArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-}
-
-pub(super) fn lease(args: &LeaseArgs, connection: &Connection) -> Result<(), Failure> {
-    let settings = change_and_read(connection, args.millis.map(LeadershipChange::Lease))?;
-    let Leadership { lease_millis, longest_lease_millis, .. } = settings;
-    let text = match args.json {
-        true => serde_json::json!({
-            "lease_milliseconds": lease_millis,
-            "restart_wait_milliseconds": longest_lease_millis,
-        })
-        .to_string(),
-        false if longest_lease_millis > lease_millis => format!(
-            "the lease is {lease_millis} ms; a restarted node votes after {longest_lease_millis} ms, the longest so far"
-        ),
-        false => format!("the lease is {lease_millis} ms"),
-    };
-    console::print(&format!("{text}\n"));
-    Ok(())
 }
 
 pub(super) fn leading_zones(args: &ZonesArgs, connection: &Connection) -> Result<(), Failure> {

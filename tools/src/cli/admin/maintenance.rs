@@ -1,10 +1,7 @@
 //! `admin maintenance`: announces a node's absence to the leader of the system group.
 
-use forebay_core::liveness::Peer;
 use forebay_core::size::duration;
-use forebay_net::admin::{AdminAnswer, AdminCommand, MaintenanceStatus, NodeDescription};
-use forebay_net::replication::Topology;
-use forebay_server::admin_client::ask;
+use forebay_net::admin::AdminCommand;
 use forebay_server::console;
 use forebay_server::exit::Failure;
 
@@ -37,17 +34,6 @@ pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Res
         ),
     });
     Ok(())
-}
-
-/// The nodes that are in maintenance. If the system group has no reachable leader, the result is empty instead of an
-/// error, because `admin nodes` must still work in that case.
-pub(super) fn announced(known: &NodeDescription, list: &Topology) -> Vec<MaintenanceStatus> {
-    let leader = known.system_leader.filter(|leader| !known.missed.contains(leader));
-    let address = leader.and_then(|leader| list.native(Peer(leader)));
-    match address.map(|address| ask(address, &AdminCommand::Moves)) {
-        Some(Ok(AdminAnswer::Moves(moves))) => moves.maintenance,
-        _ => Vec::new(),
-    }
 }
 
 #[cfg(test)]

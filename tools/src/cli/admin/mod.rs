@@ -11,7 +11,8 @@
 //! | `table`, `quota`, `heat` | a table's capacity; limits for groups of tables; a table's load |
 //! | `rebuild_index`, `replace_transactions` | `rebuild-index`; `replace-transactions` |
 //! | `drain`, `maintenance`, `can_stop` | `drain`, `moves`; `maintenance`; `can-stop` |
-//! | `leadership` | `lease`, `leading-zones` |
+//! | `leadership` | `leading-zones` |
+//! | `settings` | the cluster settings |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `policies`, `roles` | `policies`; `roles`, `issuers` |
 //! | `rights` | the rights of certificates |
@@ -42,6 +43,7 @@ mod replace_transactions;
 mod rights;
 mod roles;
 mod routes;
+mod settings;
 mod split;
 mod table;
 
@@ -63,7 +65,7 @@ pub(crate) const GROUPS: &Groups = &[
         &["can-stop", "maintenance", "move-leader", "accept-time", "finish-upgrade"],
     ),
     ("Tables and regions", &["table", "quota", "split", "rebuild-index", "regions"]),
-    ("Zones far apart", &["leading-zones", "lease"]),
+    ("Configure", &["settings", "leading-zones"]),
     ("Security", &["keys", "policies", "roles", "issuers", "rights", "end-plain-text"]),
     ("After a loss", &["serve-alone", "recover", "replace-transactions"]),
 ];
@@ -262,7 +264,7 @@ enum Command {
     CanStop(can_stop::Args),
     AcceptTime(accept_time::Args),
     LeadingZones(leadership::ZonesArgs),
-    Lease(leadership::LeaseArgs),
+    Settings(settings::Args),
     Keys(keys::Args),
     Policies(policies::Args),
     Roles(roles::Args),
@@ -389,7 +391,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::AcceptTime(args) => accept_time::run(args, connection),
         Command::CanStop(args) => can_stop::run(args, connection),
         Command::LeadingZones(args) => leadership::leading_zones(args, connection),
-        Command::Lease(args) => leadership::lease(args, connection),
+        Command::Settings(args) => settings::run(args, connection),
         Command::Keys(args) => keys::run(args, connection),
         Command::Policies(args) => policies::run(args, connection),
         Command::Roles(args) => roles::run(args, connection),

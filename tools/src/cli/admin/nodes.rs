@@ -15,7 +15,6 @@ use forebay_server::exit::Failure;
 use serde::Serialize;
 
 use super::groups::Cluster;
-use super::maintenance;
 
 /// A line of the list, and an object of its JSON.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -254,7 +253,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let Cluster { known, topology: list } = Cluster::of(name)?;
     let mut lines = lines(&known, &list);
     let roles = roles(&known, &list);
-    let maintenance = maintenance::announced(&known, &list);
+    let maintenance = forebay_server::admin_client::moves(&known).maintenance;
     for line in &mut lines {
         line.roles = roles[line.place];
         let announced = maintenance.iter().find(|node| node.place == line.place);
@@ -292,6 +291,7 @@ mod tests {
             version,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes,
         }

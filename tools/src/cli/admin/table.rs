@@ -129,7 +129,7 @@ fn split_evenly(node: SocketAddr, table: &str, needed: u64) -> Result<bool, Fail
         let message = format!(
             "that capacity needs {needed} partitions, and this command creates at most \
              {PARTITIONS_MAX}: set a lower capacity, or raise `partition_read_units` and \
-             `partition_write_units` in the nodes' configuration"
+             `partition_write_units` with `forebay admin settings`"
         );
         return Err(Failure::new(Exit::Usage, message));
     }

@@ -95,8 +95,6 @@ pub(super) struct Server<'a> {
     /// In its certificate.
     pub(super) name: String,
     pub(super) az: usize,
-    /// It is the first server of its zone.
-    pub(super) probes: bool,
     /// If it has a name, it listens on IPv6 as well as on IPv4.
     pub(super) serves_ipv6: bool,
 }
@@ -184,13 +182,7 @@ fn servers(hosts: &[String], serves_ipv6: bool) -> Result<Vec<Server<'_>>, Failu
     let mut servers = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
         check_host(host, &hosts[..index])?;
-        servers.push(Server {
-            host,
-            name: name(index),
-            az: index % 3 + 1,
-            probes: index < 3,
-            serves_ipv6,
-        });
+        servers.push(Server { host, name: name(index), az: index % 3 + 1, serves_ipv6 });
     }
     Ok(servers)
 }
@@ -268,15 +260,13 @@ impl Server<'_> {
     fn configuration(&self, size: &Size, id: ClusterId) -> String {
         let [native, http, peer, dynamodb] =
             [4700, 4690, size.peer_port(), 8000].map(|port| SocketAddr::new(self.ip(), port));
-        let (Server { name, az, probes, .. }, [shards, memory]) = (self, size.values());
+        let (Server { name, az, .. }, [shards, memory]) = (self, size.values());
         format!(
             r#"# `forebay node --print-sample-config` explains every key.
 data = "/var/lib/forebay"
 # On the server, `forebay check --config /etc/forebay/forebay.toml` shows what "auto" means.
 shards = {shards}
 memory = {memory}
-# On-demand tables need this to grow.
-split_by_load = true
 native = "{native}"
 # Health, metrics and status, without authentication.
 http = "{http}"
@@ -308,8 +298,6 @@ threads = "auto"
 servers = 3
 
 [canary]
-# One probing canary in each zone is enough.
-probe = {probes}
 
 [dynamodb]
 listen = "{dynamodb}"
@@ -482,8 +470,10 @@ mod tests {
         for line in ["--region us", "--new-authority", "a b client operator app --renew"] {
             certs(line).unwrap();
         }
-        assert!(certs("--end-old-authority").unwrap_err().message.contains("region.us.pem"));
-        certs("region.us --renew").and_then(|()| certs("--end-old-authority")).unwrap();
+        assert!(
+            certs("--end-old-authority --unchecked").unwrap_err().message.contains("region.us.pem")
+        );
+        certs("region.us --renew").and_then(|()| certs("--end-old-authority --unchecked")).unwrap();
         for (copy, original) in [
             ("10.0.0.1/a.pem", "a.pem"),
             ("10.0.0.2/b.key", "b.key"),

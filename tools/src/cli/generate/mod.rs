@@ -23,11 +23,13 @@ use clap_complete::Shell;
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{console, key_file};
 
+use crate::common::certs::folders;
+
 const EXAMPLES: &str = "Examples:
   forebay generate cluster 10.0.0.1 10.0.0.2 10.0.0.3   then run the commands that it prints
   forebay generate node 10.0.0.4                        later, for a further server
   forebay generate drop-in                              on a server, after a change of its directories
-  forebay generate key cluster-key --rotate             add a new cluster key
+  forebay generate key cluster/certificates/cluster-key --rotate    add a new cluster key
   forebay generate prometheus 10.0.0.1:4690 10.0.0.2:4690 10.0.0.3:4690 > prometheus.yml
   forebay generate alerts > forebay-alerts.yml          in the same directory
   forebay generate dashboard > forebay.json             for Grafana: Dashboards, New, Import
@@ -108,6 +110,9 @@ pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure
 
 fn key(file: &Path, rotates: bool, accepts_unencrypted: bool) -> Result<String, Failure> {
     if rotates { key_file::rotate(file) } else { key_file::create(file, accepts_unencrypted) }?;
+    if rotates {
+        folders::update_keys(file)?;
+    }
     if !rotates && !accepts_unencrypted {
         console::note(
             "this file makes unencrypted objects unreadable. If the cluster has an archive already, add the line \

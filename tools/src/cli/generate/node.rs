@@ -71,7 +71,7 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
     let name = (others.len()..usize::MAX).map(name).find(is_free).expect("a directory is finite");
     let native = file.get("native").and_then(Value::as_str).unwrap_or_default();
     let serves_ipv6 = args.ipv6 || native.starts_with('[') || needs_ipv6(slice::from_ref(host));
-    let server = Server { host, name, az, probes: count(&az) == 0, serves_ipv6 };
+    let server = Server { host, name, az, serves_ipv6 };
     let own = adapt(file.clone(), &server, &args.size).ok_or_else(|| {
         about(&out.join(like).join(FILE), "the file needs the sections [cluster] and [tls]")
     })?;
@@ -143,7 +143,8 @@ fn adapt(mut file: Table, server: &Server<'_>, size: &Size) -> Option<Table> {
     set("tls", "certificate", format!("/etc/forebay/{}.pem", server.name).into())?;
     set("tls", "key", format!("/etc/forebay/{}.key", server.name).into())?;
     set("tls", "authority", "/etc/forebay/authority.pem".into())?;
-    set("canary", "probe", server.probes.into());
+    // It may replace the only server that probes in its zone.
+    set("canary", "probe", true.into());
     if let Some(gac) = file.get_mut("gac").and_then(Value::as_table_mut) {
         gac.entry("servers").or_insert(Value::Integer(3));
     }
@@ -233,7 +234,7 @@ mod tests {
             let place = node.cluster.unwrap();
             assert_eq!((place.az, place.peer.to_string().as_str()), (az, peer));
             assert!(node.caps.shard_units == 7 && node.http.unwrap().ip().is_loopback());
-            assert!(!colocated.canary.unwrap().probe);
+            assert!(colocated.canary.unwrap().probe);
             assert_eq!(node.tls, Some(TlsFiles::in_directory(Path::new("/etc/forebay"), name)));
             let files = TlsFiles::in_directory(&folder, name);
             assert_eq!(tls::hosts(&files.certificate).unwrap(), [host]);
@@ -243,5 +244,20 @@ mod tests {
             assert_eq!(generate(&out, words).unwrap_err().exit, Exit::Usage, "{words}");
         }
         assert!(!out.join("certificates/f.pem").exists());
+    }
+
+    #[test]
+    fn a_rotation_of_the_cluster_key_reaches_every_folder_that_loses_no_key_by_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let out = dir.path().join("cluster");
+        generate(&out, "cluster 10.0.0.1 10.0.0.2 10.0.0.3").unwrap();
+        let path = |folder: &str| out.join(folder).join(key_file::NAME);
+        let ids = |folder: &str| key_file::read(&path(folder)).unwrap().ids();
+        key_file::rotate(&path("10.0.0.3")).unwrap();
+        let own = ids("10.0.0.3");
+        super::super::key(&path(OPERATOR), true, false).unwrap();
+        assert_eq!(ids(OPERATOR).len(), 2);
+        assert_eq!([ids("10.0.0.1"), ids("10.0.0.2")], [ids(OPERATOR), ids(OPERATOR)]);
+        assert!(ids("10.0.0.3") == own && !path("client").exists());
     }
 }

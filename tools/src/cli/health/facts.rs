@@ -1,13 +1,14 @@
 //! Asks a cluster's nodes for what the verdict needs. Each step asks all nodes at once, so silent nodes cost one timeout.
 
 use std::net::SocketAddr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use forebay_net::admin::{AdminAnswer, AdminCommand, MovesStatus, NodeDescription, NodeSeen};
+use forebay_net::client::availability::unix_seconds;
 use forebay_net::http_client;
 use forebay_net::quotas::{QuotaCommand, QuotaUsage};
-use forebay_server::admin_client::survey::take_survey;
-use forebay_server::admin_client::{ask, describe, quorums, resolve};
+use forebay_server::admin_client::survey::describe_cluster;
+use forebay_server::admin_client::{ask, in_parallel, moves, quorums, resolve};
 use forebay_server::exit::Failure;
 use forebay_server::jobs::Jobs;
 use serde::Serialize;
@@ -51,13 +52,11 @@ impl Facts {
         let (resolved, failed): (Vec<_>, Vec<_>) = named.map(resolve).partition(Result::is_ok);
         // A dead server's name may be gone too.
         let addresses = if resolved.is_empty() { failed } else { resolved };
-        let mut survey = take_survey(&addresses.into_iter().collect::<Result<Vec<_>, _>>()?)?;
+        let named: Vec<_> = addresses.into_iter().collect::<Result<_, _>>()?;
+        let (mut survey, described) = describe_cluster(&named)?;
         let addresses = Vec::from_iter(survey.nodes.iter().map(|it| it.shards[0]));
-        let mut nodes = std::thread::scope(|scope| {
-            let asked = Vec::from_iter(addresses.iter().map(|at| scope.spawn(|| Node::ask(*at))));
-            let joined = asked.into_iter().map(|it| it.join());
-            Vec::from_iter(joined.map(|it| it.unwrap_or_else(|it| std::panic::resume_unwind(it))))
-        });
+        let described = Vec::from_iter(addresses.iter().zip(described));
+        let mut nodes = in_parallel(&described, |(at, found)| Node::read(**at, found.clone()));
         for (node, surveyed) in nodes.iter_mut().zip(&mut survey.nodes) {
             node.name.clone_from(&surveyed.label);
             surveyed.is_down = node.failure.is_some();
@@ -72,13 +71,12 @@ impl Facts {
         let best = nodes.iter().zip(&addresses).max_by_key(|(node, _)| reached(node));
         let (best, best_address) = best.expect("a survey has a node");
         let known = best.description.clone();
-        let ask_leader = |command| ask_leader(known.as_ref()?, *best_address, &command);
-        let moves = match ask_leader(AdminCommand::Moves) {
-            Some(AdminAnswer::Moves(moves)) => moves,
-            _ => MovesStatus::default(),
-        };
-        let quotas = match ask_leader(AdminCommand::Quotas(QuotaCommand::List)) {
-            Some(AdminAnswer::Quotas(quotas)) => quotas,
+        let moves = known.as_ref().map(moves).unwrap_or_default();
+        let leader = known
+            .as_ref()
+            .and_then(|it| if it.clustered { it.reached_leader() } else { Some(*best_address) });
+        let quotas = match leader.map(|at| ask(at, &AdminCommand::Quotas(QuotaCommand::List))) {
+            Some(Ok(AdminAnswer::Quotas(quotas))) => quotas,
             _ => Vec::new(),
         };
         let quorums = quorums::render(&quorums::unserved(*best_address));
@@ -87,8 +85,14 @@ impl Facts {
             node.is_in_maintenance = moves.maintenance.iter().any(|it| Some(it.place) == place);
         }
         survey.nodes.retain(|it| !it.is_down);
-        let unix_seconds = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs());
-        Ok(Facts { unix_seconds, nodes, quorums, moves, quotas, jobs: Jobs::gather(&survey) })
+        Ok(Facts {
+            unix_seconds: unix_seconds(),
+            nodes,
+            quorums,
+            moves,
+            quotas,
+            jobs: Jobs::gather(&survey),
+        })
     }
 }
 
@@ -98,20 +102,10 @@ fn place_of(known: &NodeDescription, address: &SocketAddr) -> Option<usize> {
     nodes.iter().position(|it| !it.is_gone() && it.native.first() == Some(address))
 }
 
-/// Asks the system group's leader, which the node at `address` has named.
-fn ask_leader(
-    known: &NodeDescription,
-    address: SocketAddr,
-    command: &AdminCommand,
-) -> Option<AdminAnswer> {
-    let Some(list) = &known.topology else { return ask(address, command).ok() };
-    let leader = known.system_leader.filter(|leader| !known.missed.contains(leader))?;
-    ask(list.native(forebay_core::liveness::Peer(leader))?, command).ok()
-}
-
 impl Node {
-    fn ask(address: SocketAddr) -> Node {
-        let description = match describe(address) {
+    /// Adds the node's HTTP pages to its description.
+    fn read(address: SocketAddr, described: Result<NodeDescription, Failure>) -> Node {
+        let description = match described {
             Ok(description) => description,
             Err(failure) => return Node { failure: Some(failure.message), ..Node::default() },
         };

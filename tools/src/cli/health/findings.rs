@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_net::replication::Cause;
+use forebay_net::replication::{Cause, FileSettings};
 use forebay_server::jobs::{STALLED_SECONDS, error_line};
 use serde::Serialize;
 use serde_json::Value;
@@ -56,6 +56,7 @@ pub(super) enum Kind {
     Clock,
     Job,
     Quota,
+    Setting,
     /// A node could not be checked fully.
     Unchecked,
     #[serde(untagged)]
@@ -94,6 +95,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Finding> {
         all.extend(reported_by(node));
         all.extend(measured_by(node, facts.unix_seconds));
     }
+    all.extend(settings(&facts.nodes).into_iter().map(|text| warning(Kind::Setting, text)));
     let stalled = facts.jobs.jobs.iter().filter(|job| job.stalled_seconds >= STALLED_SECONDS);
     let jobs = stalled.map(|job| {
         error_line(job).unwrap_or_else(|| format!("{} {}: it is stalled", job.table, job.kind))
@@ -215,6 +217,22 @@ fn risk(nodes: &[Node], is_explained: bool) -> Option<Finding> {
         "Some groups have fewer than three current replicas{reason}. `forebay admin groups` shows their progress."
     );
     Some(warning(Kind::Redundancy, text))
+}
+
+/// The files that differ from the cluster settings, or from each other while the cluster has none.
+fn settings(nodes: &[Node]) -> Vec<String> {
+    let described = || nodes.iter().filter_map(|it| Some((&it.name, it.description.as_ref()?)));
+    let lists = described().filter_map(|(_, it)| it.topology.as_ref());
+    let files = described().map(|(name, it)| (name.clone(), it.instance.file.clone()));
+    match lists.map(|list| &list.settings).max().filter(|it| !it.is_empty()) {
+        Some(cluster) => files
+            .filter_map(|(name, file)| Some(format!("{name} {}.", file.difference(cluster)?)))
+            .collect(),
+        None => {
+            let problem = FileSettings::first_values(&Vec::from_iter(files)).err();
+            Vec::from_iter(problem.map(|it| format!("Each node follows its own file, and {it}")))
+        }
+    }
 }
 
 /// What a node's `/status` reports beside its own fault.

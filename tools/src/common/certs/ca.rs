@@ -132,8 +132,12 @@ fn contains(certificate: &str, wanted: &[u8]) -> bool {
         .any(|part| part == wanted)
 }
 
-/// Removes the old CA. Fails while any certificate in the directory is not signed by the new one.
-pub(crate) fn end_old(directory: &Path) -> Result<(), Failure> {
+/// Removes the old CA. Fails while any certificate in the directory is not signed by the new one, or if
+/// `check` does, which gets a file with only the new CA.
+pub(crate) fn end_old(
+    directory: &Path,
+    check: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let ((pem, _), (new, _)) = (files(directory), signing(directory)?);
     let alone = directory.join("authority.alone");
     write(&alone, &format!("{new}\n"), false)?;
@@ -156,6 +160,7 @@ pub(crate) fn end_old(directory: &Path) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
+    check(&alone).inspect_err(|_| _ = std::fs::remove_file(&alone))?;
     std::fs::rename(&alone, &pem).map_err(|error| failed(&pem, error))?;
     // There is none unless a CA was replaced.
     let _ = std::fs::remove_file(directory.join(OLD_KEY));
@@ -219,7 +224,7 @@ mod tests {
         let (pem, old) = (dir.path().join("authority.pem"), dir.path().join("old"));
         make(dir.path(), &["a".to_owned(), "b".to_owned()], 30, false).unwrap();
         std::fs::copy(&pem, &old).unwrap();
-        end_old(dir.path()).expect("there is nothing to end");
+        end_old(dir.path(), |_| Ok(())).expect("there is nothing to end");
         assert_eq!(std::fs::read(&pem).unwrap(), std::fs::read(&old).unwrap());
 
         add(dir.path()).unwrap();
@@ -230,13 +235,13 @@ mod tests {
         }
         assert!(!reads(dir.path(), &old, "a") && reads(dir.path(), &old, "b"));
 
-        let refused = end_old(dir.path()).unwrap_err();
+        let refused = end_old(dir.path(), |_| Ok(())).unwrap_err();
         assert!(refused.message.contains("b.pem"), "{}", refused.message);
         assert!(is_one_of_two(&pem));
         let rest = ["client", "operator"].map(|name| super::super::holder(name).unwrap());
         let b: Holder = super::super::holder("b").unwrap();
         make_for(dir.path(), &[&rest[..], &[b]].concat(), 30, true).unwrap();
-        end_old(dir.path()).unwrap();
+        end_old(dir.path(), |_| Ok(())).unwrap();
         assert!(!is_one_of_two(&pem));
         for name in ["a", "b", "client", "operator"] {
             assert!(reads(dir.path(), &pem, name), "{name}");

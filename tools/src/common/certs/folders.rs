@@ -85,6 +85,29 @@ fn update_folder(source: &Path, folder: &Path, is_forced: bool) -> Result<bool, 
     Ok(has_changed)
 }
 
+/// Copies a rotated key file over those in the other folders of `generate cluster`, if it is in one. A file with a key
+/// that `rotated` lacks stays, because that key may be the only one for some objects.
+pub(crate) fn update_keys(rotated: &Path) -> Result<(), Failure> {
+    let rotated = &rotated.canonicalize().map_err(|error| failed(rotated, error))?;
+    let is_generated = |it: &&Path| it.join(CLIENT).join(AUTHORITY).exists();
+    let Some(cluster) = rotated.ancestors().nth(2).filter(is_generated) else { return Ok(()) };
+    let (ids, text) = (key_file::read(rotated)?.ids(), read(rotated)?);
+    let entries = fs::read_dir(cluster).map_err(|error| failed(cluster, error))?;
+    let copies = entries.flatten().map(|it| it.path().join(key_file::NAME));
+    for copy in copies.filter(|it| it.exists() && it != rotated) {
+        if key_file::read(&copy).is_ok_and(|keys| keys.ids().iter().all(|it| ids.contains(it))) {
+            write(&copy, &text, true)?;
+            console::note(&format!("updated {}", copy.display()));
+        } else {
+            console::note(&format!(
+                "{} has other keys or is unreadable, and stays",
+                copy.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Fails if copying `folder` over `installed` would undo a renewal, or a rotation of the CA or of the cluster key.
 pub(crate) fn check_replaces(folder: &Path, installed: &Path) -> Result<(), Failure> {
     let files = ca::holders(folder)?.into_iter().map(|name| format!("{name}.pem"));

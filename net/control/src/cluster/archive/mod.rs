@@ -21,7 +21,7 @@ use crate::cluster::archive::protocol::{
     Generation,
 };
 use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
-use crate::cluster::{Catalog, Context, SystemState, system_key};
+use crate::cluster::{Catalog, ClusterSettings, Context, SystemState, system_key};
 
 /// The size at which a page of table definitions ends. A table whose definition the requester already has is listed
 /// only by its id, and counts as [`UNCHANGED_BYTES`].
@@ -58,6 +58,8 @@ pub struct Archived {
 #[derive(Debug, Default)]
 pub struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
+    /// The newest cluster settings, which override those that a node offers.
+    settings: ClusterSettings,
     pub(super) archived: Archived,
     pub(super) holds: holds::Holds,
     /// The shared task queue through which the nodes' archivers offer tasks to each other, and take them.
@@ -79,6 +81,14 @@ pub struct Archiving {
 impl Archiving {
     pub(super) fn new(token: u64) -> Archiving {
         Archiving { token, ..Archiving::default() }
+    }
+
+    /// Takes the cluster settings of a node list, if they are newer. **Rule (archive drain).** A new leader's own list
+    /// may be older than the one in the system group, and must not bring back a shorter retention.
+    pub(super) fn learn_settings(&mut self, settings: &ClusterSettings) {
+        if *settings > self.settings {
+            self.settings = settings.clone();
+        }
     }
 
     /// The last report of the archiver on `node`. None if there is no report, or if the report is outdated.
@@ -232,6 +242,8 @@ impl Archiving {
     }
 
     fn store(&mut self, context: &mut Context, archive: ClusterArchive) -> Result<(), String> {
+        let archive =
+            ClusterArchive { settings: self.settings.applied_to(archive.settings), ..archive };
         if self.archive() != Some(&archive) {
             let item = archive_item(&archive).ok_or("the archive's settings are too large")?;
             context.store(ARCHIVE_KEY, item);
@@ -338,7 +350,8 @@ impl SystemState {
     /// Records the report of a node's archiver, which is the service that writes to the archive. The report includes
     /// the retention in the node's configuration: how long the archive keeps data. **Rule (archive drain).** The
     /// archive must not give up data too early. So the stored retention is shortened only when every node has recently
-    /// reported a shorter one. The longest reported retention then applies.
+    /// reported a shorter one. The longest reported retention then applies. A retention among the cluster settings
+    /// overrides all of that.
     pub fn note_archiver(&mut self, report: ArchiverReport, now: Nanos) -> Result<(), String> {
         let sender = report.node_id;
         self.archiving.reports.insert(sender, (now, report));
@@ -348,13 +361,10 @@ impl SystemState {
         let nodes = nodes.map(|node| &node.node_id);
         let longest =
             nodes.chain([&sender]).try_fold(0, |longest, node| Some(days_of(node)?.max(longest)));
-        match self.archiving.archive().zip(longest) {
-            Some((archive, days)) if (1..archive.settings.retention_days).contains(&days) => {
-                let mut archive = archive.clone();
-                archive.settings.retention_days = days;
-                self.archiving.store(&mut self.context, archive)
-            }
-            _ => Ok(()),
-        }
+        let Some(mut archive) = self.archiving.archive().cloned() else { return Ok(()) };
+        let stored_days = &mut archive.settings.retention_days;
+        *stored_days =
+            longest.filter(|days| (1..*stored_days).contains(days)).unwrap_or(*stored_days);
+        self.archiving.store(&mut self.context, archive)
     }
 }

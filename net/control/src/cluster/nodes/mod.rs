@@ -9,6 +9,7 @@ pub(super) mod location;
 pub(super) mod maintenance;
 pub(super) mod names;
 pub(super) mod resize;
+pub(super) mod settings;
 pub(super) mod topology;
 pub(super) mod zones;
 

@@ -114,6 +114,7 @@ mod tests {
             version,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes,
         }

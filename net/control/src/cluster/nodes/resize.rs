@@ -170,6 +170,7 @@ mod tests {
             version: forebay_core::version::ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes,
         }

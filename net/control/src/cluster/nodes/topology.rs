@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::nodes::location::Location;
 use crate::cluster::nodes::resize::Resize;
-use crate::cluster::{Leadership, Lineage};
+use crate::cluster::{ClusterSettings, Leadership, Lineage};
 use crate::link::PeerInfo;
 
 /// The number of nodes that hold the system group's initial members. Each of these nodes has its member on shard 0.
@@ -137,6 +137,9 @@ pub struct Topology {
     /// The lease duration, and the preferred zones for leaders.
     #[serde(default, skip_serializing_if = "Leadership::is_default")]
     pub leadership: Leadership,
+    /// The other settings that must be equal on all nodes, from cluster version 18 on.
+    #[serde(default, skip_serializing_if = "ClusterSettings::is_empty")]
+    pub settings: ClusterSettings,
     /// The node list. A node's index, also called its *place*, is never reused.
     pub nodes: Vec<TopologyNode>,
 }
@@ -460,6 +463,7 @@ impl Topology {
             secured: self.secured || other.secured,
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
             leadership: self.leadership.later(&other.leadership),
+            settings: (&self.settings).max(&other.settings).clone(),
             nodes: later.chain(rest.iter().cloned()).collect(),
         })
     }
@@ -556,6 +560,7 @@ mod tests {
             version: ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes: azs.iter().enumerate().map(node).collect(),
         }

@@ -130,6 +130,23 @@ pub(super) fn misses(report: &GroupReport, is_meant: impl Fn(&Member) -> bool) -
 }
 
 impl Placement {
+    /// Changes how long a shard may be silent before its members are replaced, and before their data is copied. The
+    /// rebuild delays that are running get the new length too.
+    pub fn set_delays(&mut self, replace_after_nanos: u64, rebuild_after_nanos: Option<u64>) {
+        self.health.dead_after_nanos = replace_after_nanos;
+        let Absences { rebuild_after_nanos: delay, timers, delays, .. } = &mut self.absences;
+        let [old, new] = [std::mem::replace(delay, rebuild_after_nanos), rebuild_after_nanos]
+            .map(|it| it.unwrap_or(0));
+        if old == new {
+            return;
+        }
+        for (end, group) in std::mem::take(timers) {
+            let end = Nanos((end.0 + new).saturating_sub(old));
+            timers.insert((end, group));
+            delays.entry(group).and_modify(|delay| delay.1 = end);
+        }
+    }
+
     /// Whether groups wait for this shard to return when it is silent, instead of rebuilding its members elsewhere at
     /// once.
     fn may_return(&self, peer: Peer) -> bool {

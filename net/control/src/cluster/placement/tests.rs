@@ -42,6 +42,7 @@ fn topology(azs: &[u16]) -> Topology {
         version,
         secured: false,
         leadership: Default::default(),
+        settings: Default::default(),
         lineage: Default::default(),
         nodes: azs.iter().enumerate().map(node).collect(),
     }

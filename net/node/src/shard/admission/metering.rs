@@ -190,6 +190,13 @@ impl Metering {
         (held, all)
     }
 
+    /// Sets whether hot partitions are split. The default shares depend on that, so the next refresh updates them.
+    pub(in crate::shard) fn set_split_by_load(&mut self, splits: bool) {
+        if std::mem::replace(&mut self.hot.splits, splits) != splits {
+            self.moved.extend(self.capacities.keys());
+        }
+    }
+
     /// Makes the next refresh update the shares of the group's table.
     pub(in crate::shard) fn leadership_changed(&mut self, groups: &Groups, group: GroupOrdinal) {
         // A restore's writes are not admitted, so they would be charged to the quota of the ordinal's last table.

@@ -259,7 +259,7 @@ impl Metering {
             .and_then(|(table, ..)| self.admission.capacity(table));
         let advice = match capacity {
             Some(Capacity::OnDemand) if cause == Cause::KeyRange && !self.hot.splits => {
-                "; an on-demand table grows only with split_by_load = true in the nodes' configuration"
+                "; an on-demand table grows only with the setting split_by_load = true"
             }
             _ => "",
         };

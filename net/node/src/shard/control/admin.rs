@@ -292,6 +292,9 @@ impl Control {
             AdminCommand::Leadership(change) => {
                 accepted(self.system.change_leadership(groups, requests, &change))
             }
+            AdminCommand::Settings(change) => {
+                accepted(self.system.change_settings(groups, requests, &change))
+            }
             AdminCommand::EndPlainText => {
                 accepted(self.system.end_plain_text(&self.settings, groups, requests))
             }
@@ -402,6 +405,9 @@ impl Control {
     pub(in crate::shard) fn describe(&self, groups: &Groups) -> NodeDescription {
         let cluster = groups.context.cluster.as_ref();
         let replication = groups.replication.as_deref();
+        let overdue = self.node_list.overdue(groups);
+        let (is_list_unstored, mut seen) = (overdue.is_some(), groups.describe_seen());
+        overdue.iter().for_each(|list| seen.resize(list.nodes.len(), NodeSeen::default()));
         NodeDescription {
             node_id: groups.context.node_id,
             clustered: cluster.is_some(),
@@ -409,9 +415,7 @@ impl Control {
             certified: self.settings.certified.clone(),
             native_ports: groups.context.ports.clone(),
             peer: cluster.map_or_else(Vec::new, |cluster| cluster.peer.clone()),
-            topology: replication
-                .and_then(|replication| replication.topology())
-                .map(|topology| Topology::clone(topology)),
+            topology: overdue.or_else(|| Some(Topology::clone(replication?.topology()?))),
             system_leader: self.system.leading_shard(groups).map(|peer| peer.0),
             missed: replication.map_or_else(Vec::new, |replication| {
                 let topology = replication.topology().into_iter();
@@ -421,12 +425,13 @@ impl Control {
                 missed.map(|peer| peer.0).collect()
             }),
             knows: ClusterVersion::NEWEST,
-            seen: groups.describe_seen(),
+            seen,
             instance: Instance {
                 release: crate::operator::release(),
                 is_copy: groups.store.marks.is_copy(),
                 has_joined: cluster.is_some_and(|cluster| cluster.belongs_to.is_some()),
                 http: groups.context.metrics.http_addr.get().copied(),
+                is_list_unstored,
                 ..self.settings.instance.clone()
             },
             began_alone: groups.began_alone(),

@@ -40,6 +40,7 @@ pub(super) mod audit;
 mod catalog;
 mod certificates;
 mod closed_tables;
+mod cluster_settings;
 mod contact;
 pub(super) mod identity;
 mod moves;
@@ -251,6 +252,7 @@ impl Control {
             | ShardMessage::AcceptTime
             | ShardMessage::ClockMayStop
             | ShardMessage::Hold(_)
+            | ShardMessage::File(_)
             | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")
             }

@@ -22,17 +22,21 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::ErrorCode;
 use forebay_core::message::peer::MemberStep;
 use forebay_core::space::Claim;
+use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::System;
 use super::table_changes::Step;
 use crate::admin::AdminAnswer;
 use crate::cluster::{
-    Joined, LeadershipChange, NODES_KEY, Rejected, Topology, TopologyNode, nodes_item, system_key,
-    with_newest_version, with_node,
+    Joined, LeadershipChange, NODES_KEY, Rejected, SettingsChange, Topology, TopologyNode,
+    nodes_item, system_key, with_newest_version, with_node,
 };
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
+
+/// A node that has not stored a list for so long counts as unable to.
+const STORE_NANOS_MAX: u64 = 5 * Nanos::PER_SECOND;
 
 pub(in crate::shard) fn not_system_leader() -> Rejected {
     Rejected::temporary("this shard does not lead the system group")
@@ -43,6 +47,8 @@ pub(in crate::shard) fn not_system_leader() -> Rejected {
 pub(in crate::shard) struct NodeList {
     /// A new or changed list that the node has yet to persist.
     pub(in crate::shard) unstored: Option<Joined>,
+    /// All that was passed on for storing, and since when some of it has been missing from the shard's own list.
+    passed_on: Option<(Nanos, Topology)>,
 }
 
 impl Groups {
@@ -174,6 +180,17 @@ impl System {
         known
             .with_leadership(change)?
             .map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
+    }
+
+    /// Proposes a change of the cluster settings.
+    pub(in crate::shard) fn change_settings(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        change: &SettingsChange,
+    ) -> Result<(), Rejected> {
+        let list = self.nodes_to_change(groups)?.with_settings(change)?;
+        list.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }
 
     /// See [`Shard::strike_out`](crate::shard::Shard::strike_out).
@@ -317,6 +334,18 @@ impl NodeList {
         }
     }
 
+    /// The list that the node is storing, and since when. None if `known`, the shard's own list, has all of it.
+    fn being_stored(&self, known: &Topology) -> Option<(Nanos, Topology)> {
+        let (since, list) = self.passed_on.as_ref()?;
+        Some((*since, known.merged(list).ok().filter(|all| all != known)?))
+    }
+
+    /// The list that the node has been unable to store. Commands need its addresses to find the other nodes.
+    pub(super) fn overdue(&self, groups: &Groups) -> Option<Topology> {
+        let (since, list) = self.being_stored(groups.replication.as_deref()?.topology()?)?;
+        (groups.now.since(since) >= STORE_NANOS_MAX).then_some(list)
+    }
+
     /// Merges another list. If that changes anything, the node persists the result and passes it
     /// to its shards.
     pub(super) fn adopt(&mut self, groups: &Groups, heard: &Topology) {
@@ -324,7 +353,13 @@ impl NodeList {
         let before = self.unstored.as_ref().map_or(&**known, |joins| &joins.topology);
         match before.merged(heard) {
             Ok(all) if all == *before => {}
-            Ok(topology) => self.unstored = Some(Joined { topology, founded: false }),
+            Ok(topology) => {
+                let earlier = self.being_stored(known);
+                let both =
+                    earlier.and_then(|(since, it)| Some((since, it.merged(&topology).ok()?)));
+                self.passed_on = both.or_else(|| Some((groups.now, topology.clone())));
+                self.unstored = Some(Joined { topology, founded: false });
+            }
             Err(error) => tracing::warn!(
                 "ignoring another node's node list, which contradicts this node's: {error}. \
                  Compare `forebay admin nodes` on both; a node that was restored from an older \

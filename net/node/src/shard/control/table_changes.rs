@@ -223,6 +223,7 @@ impl Control {
             }
             ShardMessage::ClockMayStop => groups.clock_may_stop = true,
             ShardMessage::AcceptTime => groups.accept_time(),
+            ShardMessage::File(file) => self.settings.instance.file = (*file).clone(),
             ShardMessage::Hold(is_held) => {
                 self.settings.is_held = is_held;
                 groups.cluster_mut().into_iter().for_each(|it| it.mesh.links.hold(is_held, now));

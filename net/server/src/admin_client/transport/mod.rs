@@ -253,6 +253,7 @@ mod tests {
             version: ClusterVersion::NEWEST,
             secured: false,
             leadership: Default::default(),
+            settings: Default::default(),
             lineage: Default::default(),
             nodes: (1..=4).map(entry).collect(),
         };

@@ -2,10 +2,11 @@
 //!
 //! A node offers its own `[archive]` section once, after it starts. The cluster takes it unless it archives to another
 //! location. So a node without the section, or with a wrong one, archives its partitions like all others.
+//! The archive's first settings then become cluster settings, which no later offer changes.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use forebay_archive::{ClusterId, Keys, RenewableKey};
@@ -14,8 +15,11 @@ use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_core::message::{FeedCommand, FeedRequest, list_feeds};
 use forebay_core::plural::counted;
 use forebay_net::admin::{
-    ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive, NodeDescription,
+    AdminCommand, ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive,
+    NodeDescription,
 };
+use forebay_net::client::availability::lock;
+use forebay_net::replication::{ClusterSettings, Setting, SettingsChange};
 use forebay_services::backup::Access;
 
 use super::definitions::Keeper;
@@ -36,6 +40,8 @@ const POLL_INTERVAL_LONG: Duration = Duration::from_secs(3);
 /// The state of a node's thread "archive".
 pub(super) struct Follower {
     config: ArchiveConfig,
+    /// They override `config`.
+    cluster_settings: Arc<Mutex<ClusterSettings>>,
     shards: Vec<SocketAddr>,
     definitions: Keeper,
     report: Arc<Report>,
@@ -61,6 +67,7 @@ impl Follower {
         definitions: Keeper,
         files: ArchiverReport,
         keyring: Keyring,
+        cluster_settings: Arc<Mutex<ClusterSettings>>,
         report: Arc<Report>,
     ) -> Follower {
         if let Some(settings) = &config.settings {
@@ -68,6 +75,7 @@ impl Follower {
         }
         Follower {
             config,
+            cluster_settings,
             shards,
             definitions,
             report,
@@ -142,8 +150,11 @@ impl Follower {
         self.report.set_problem("key", missing.map(|error| error.to_string()));
         self.report.set_problem("cluster", None);
         let Some(archive) = archive else { return Ok(POLL_INTERVAL_LONG) };
-        self.follow(archive);
         let leads = leads_system(&node);
+        if leads && archive.is_on {
+            self.adopt_settings(&mut leader, &archive.settings);
+        }
+        self.follow(archive);
         if let Some(workers) = &mut self.workers {
             workers.set_maintenance(leads);
             workers.flush_deleted(if leads { &deleting } else { &[] });
@@ -156,6 +167,16 @@ impl Follower {
         Ok(if flushes { Duration::ZERO } else { POLL_INTERVAL })
     }
 
+    /// Makes cluster settings of the archive's, unless the cluster has them already, or has no settings at all.
+    fn adopt_settings(&self, leader: &mut Connection, archive: &ArchiveSettings) {
+        let change = SettingsChange::Adopt(Setting::of_archive(archive));
+        let known = lock(&self.cluster_settings).clone();
+        if !known.is_empty() && !known.has(&change) {
+            // After a failure, the next poll tries again.
+            let _ = leader.ask(&AdminCommand::Settings(change));
+        }
+    }
+
     fn follow(&mut self, archive: ClusterArchive) {
         let (is_on, url) = (archive.is_on, archive.settings.url.clone());
         self.report.set_location(&url, is_on);
@@ -165,8 +186,11 @@ impl Follower {
         let has_reported =
             std::mem::replace(&mut self.retention_days, is_on.then(|| days.unwrap_or(0))).is_some();
         let own = own.filter(|_| has_reported);
-        self.report
-            .set_problem("configuration", own.and_then(|own| disagreement(own, &archive.settings)));
+        // The node reports a file that differs in a cluster setting by itself.
+        let settings = lock(&self.cluster_settings).clone();
+        let applied = |it: &ArchiveSettings| settings.applied_to(it.clone());
+        let problem = own.and_then(|own| disagreement(&applied(own), &applied(&archive.settings)));
+        self.report.set_problem("configuration", problem);
         let opened = match is_on.then(|| self.check_directory(&archive)) {
             // The workers stay as they are, and the report will name the hang.
             Some(None) => return,
@@ -197,7 +221,14 @@ impl Follower {
         self.keys.check().map_err(|error| error.to_string())?;
         let variables = credentials(self.config.credentials.as_deref());
         let current = self.workers.as_ref().map(Workers::target);
-        let kept = current.filter(|it| it.archive == archive && it.access.keys == self.keys);
+        let allowed_buckets = lock(&self.cluster_settings).allowed_buckets();
+        let allowed_buckets =
+            allowed_buckets.unwrap_or_else(|| self.config.allowed_buckets.clone());
+        let kept = current.filter(|it| {
+            it.archive == archive
+                && it.access.keys == self.keys
+                && it.allowed_buckets == allowed_buckets
+        });
         // A file that is being rewritten must not end the work either.
         self.report.set_problem("credentials", kept.and(variables.as_ref().err()).cloned());
         if let Some(target) = kept {
@@ -229,7 +260,7 @@ impl Follower {
             access,
             bucket,
             node_id: self.files.node_id,
-            allowed_buckets: self.config.allowed_buckets.clone(),
+            allowed_buckets,
             shards: self.shards.clone(),
         };
         self.workers = Some(Workers::start(target, Arc::clone(&self.report)));

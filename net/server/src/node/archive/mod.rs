@@ -140,6 +140,7 @@ impl Archiver {
                 ..ArchiverReport::default()
             },
             node_config.encryption.keys.clone(),
+            node.cluster_settings(),
             Arc::clone(&report),
         );
         let span = log_span(natives[0]);

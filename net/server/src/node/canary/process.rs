@@ -24,7 +24,7 @@ pub fn run(
     http: HttpAt,
     certificates: Option<PathBuf>,
 ) -> Result<(), Failure> {
-    lifecycle::run_role(|| {
+    lifecycle::run_role(None, || {
         let canary = Canary::start(config, tracing::Span::none())?;
         let serve = |at| ControlServer::start_role(ControlConfig::at(at), canary.source());
         let control = http.0.map(serve).transpose()?;

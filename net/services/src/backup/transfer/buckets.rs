@@ -70,7 +70,8 @@ fn bucket_url(
         None => allowed.ends_with(&format!("/{bucket}")).then(|| allowed.clone()),
     };
     let url = allowed.iter().find_map(root).ok_or(
-        "it is not allowed; add it to allowed_buckets in [archive] on every node, or to `forebay dev --allow-bucket`",
+        "it is not allowed; add it to archive.allowed_buckets with `forebay admin settings`, to that key in a standalone \
+         node's file, or to `forebay dev --allow-bucket`",
     )?;
     // A link or `..` gives a directory a second path.
     let resolved = |url: &str| match std::fs::canonicalize(url) {

@@ -41,6 +41,19 @@ fn the_copy_begins_when_the_delay_ends_and_a_returning_replica_is_preferred_to_i
 }
 
 #[test]
+fn a_running_delay_follows_a_change_of_the_setting() {
+    for (seconds, waits) in [(120, 55), (900, 835), (0, 0)] {
+        let mut world = during_absence();
+        let delay = (seconds > 0).then_some(seconds * Nanos::PER_SECOND);
+        world.placement.set_delays(DEAD_AFTER_NANOS, delay);
+        world.pass(waits);
+        assert_eq!(world.copies, 0, "{seconds}");
+        world.pass(10);
+        assert_eq!(world.copies, 1, "{seconds}");
+    }
+}
+
+#[test]
 fn a_second_silent_replica_or_a_drain_ends_the_delay() {
     let ends: [fn(&mut World); 3] = [
         |world| world.kill(1),

@@ -26,7 +26,7 @@ use crate::admin::{
     RestoreCommand,
 };
 use crate::audit::{Record, Sender};
-use crate::cluster::LeadershipChange;
+use crate::cluster::{LeadershipChange, Setting, SettingsChange};
 use crate::cluster::{SystemState, TopologyNode};
 use crate::quotas::QuotaCommand;
 use crate::recover::{RecoverCommand, RecoverStep};
@@ -285,6 +285,13 @@ impl Names<'_> {
                     about(&name, &zones.map_or("as the cluster".to_owned(), |it| listed(&it)))
                 }
             },
+            AdminCommand::Settings(SettingsChange::Set(name, value)) => {
+                let shown = Setting::named(&name).map(|it| it.show(&value)).unwrap_or_default();
+                about("", &format!("{name} = {shown}"))
+            }
+            AdminCommand::Settings(SettingsChange::Adopt(values)) => {
+                about("", &counted(values.len(), "setting"))
+            }
             AdminCommand::Table { name, capacity } => about(&name, &capacity?.to_string()),
             AdminCommand::Quotas(QuotaCommand::Set(quota)) => about("", &quota.to_string()),
             AdminCommand::Quotas(QuotaCommand::Remove(pattern)) => about("", &pattern),
