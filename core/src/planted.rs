@@ -447,6 +447,16 @@ bugs! {
         DeleteUnderBackup,
         /// Maintenance deletes a backup's chunks because a listing lacks its manifest.
         DeleteWithoutIntent,
+        /// A run of a backup plan takes each table at that table's own mark.
+        MarkTablesApart,
+        /// A run reuses the previous backup of a table that was written since.
+        ReuseChangedTable,
+        /// Rule (run expiry): a backup is deleted with the first of its runs that expires.
+        ExpireReusedBackup,
+        /// Rule (run expiry): a plan's last complete run expires like any other.
+        ExpireLastRun,
+        /// Rule (rollback): a rollback replaces an item that was written after its mark.
+        RollBackUnconditionally,
         /// A change of a global table's TTL stays in its region.
         KeepTtlRegional,
     }

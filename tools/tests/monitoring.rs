@@ -212,6 +212,7 @@ const CASES: &[(&str, &str, &str)] = &[
         "forebay_archive_verification_overdue_seconds{instance=\"a\"}",
         "0x30 90000x30",
     ),
+    ("ForebayBackupFailing", "forebay_archive_backup_problems{instance=\"a\"}", "0x30 1x30"),
     ("ForebayArchivePinned", "forebay_archive_pin_age_seconds{instance=\"a\"}", "0x30 180000x30"),
     ("ForebayArchiveCorrupt", "forebay_archive_corrupt_objects{instance=\"a\"}", "0x30 1x30"),
     ("ForebayJobStalled", "forebay_shard_job_stalled_seconds{instance=\"a\"}", "5x30 700x30"),

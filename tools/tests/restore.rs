@@ -1,4 +1,4 @@
-//! `backup`, `restore` and `export` from an archive, with a real node. `archive.rs` restores to many past seconds.
+//! `backup`, `restore`, `rollback` and `export` from an archive, with a real node. `archive.rs` restores to many past seconds.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -403,5 +403,91 @@ async fn a_clock_that_jumps_across_a_restart_is_reported_and_expires_nothing_ear
     wait_for("swept", || !stdout(&run(&node, "scan sessions")).contains("due"));
     assert!(stdout(&well(run(&node, "scan sessions"))).contains("later"));
     wait_for("no lag of 0", || stdout(&run(&node, "archive status")).contains("unknown"));
+    node.stop();
+}
+
+fn items(node: &Node, table: &str) -> BTreeSet<String> {
+    stdout(&well(run(node, &format!("scan {table}")))).lines().map(str::to_owned).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(quick, ignore = "slow")]
+async fn a_plans_run_restores_into_a_new_cluster_and_a_failing_plan_shows_in_health() {
+    let Some(dir) = scratch() else { return };
+    let (mut lost, client) = start(dir.path(), "lost").await;
+    wait_for("archiving", || code(&run(&lost, "backup list")) == 0);
+    for name in ["shop-orders", "shop-users", "other"] {
+        put_patiently(&create(&client, name, 2).await, &Item::new().with("id", name)).await;
+    }
+    well(run(&lost, "backup plan put daily --tables shop-* --every 1d --keep 30d"));
+    wait_for("a run", || stdout(&well(run(&lost, "backup runs"))).contains("complete"));
+    refused_with(run(&lost, "archive exclude shop-users"), 2, &["the backup plan daily names it"]);
+    assert!(
+        stderr(&well(run(&lost, "restore shop-users --to copy --run daily"))).contains("1 item")
+    );
+
+    well(run(&lost, "backup plan put typo --tables shpo-* --every 1s --keep 1d"));
+    wait_for("the report", || {
+        stdout(&run(&lost, "jobs")).contains("backup plan typo: it has missed")
+    });
+    assert!(lost.metric("forebay_archive_backup_problems") > 0);
+    assert!(stdout(&run(&lost, "health")).contains("backup plan typo"));
+    lost.kill();
+
+    let (node, _) = start(dir.path(), "new").await;
+    let restore =
+        format!("restore --all --run daily --archive {}", text(&dir.path().join("archive")));
+    assert!(stderr(&well(run(&node, &restore))).contains("2 tables"));
+    assert!(stderr(&well(run(&node, &restore))).contains("shop-users: restored before"));
+    assert_eq!(items(&node, "shop-orders"), [r#"{"id":"shop-orders"}"#.to_owned()].into());
+    node.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(quick, ignore = "slow")]
+async fn a_rollback_shows_its_changes_first_and_can_be_undone() {
+    let Some(dir) = scratch() else { return };
+    let (node, client) = start(dir.path(), "data").await;
+    let run = |line: &str| run(&node, line);
+    wait_for("archiving", || code(&run("backup list")) == 0);
+    let table = create(&client, "orders", 3).await;
+    let put = async |id: &str, n: u64| {
+        put_patiently(&table, &Item::new().with("id", id).with("n", n)).await
+    };
+    for id in ["changed", "deleted", "other", "same"] {
+        put(id, 1).await;
+    }
+    well(run("backup create orders good"));
+    for id in ["added", "changed", "other"] {
+        put(id, 2).await;
+    }
+    well(run("delete orders deleted"));
+    let bad = items(&node, "orders");
+
+    let preview = run("rollback orders --backup good");
+    assert_eq!(
+        (code(&preview), &*stdout(&preview)),
+        (22, "would add 1 item, change 2, delete 1\n")
+    );
+    assert!(stderr(&preview).contains("half rolled back") && items(&node, "orders") == bad);
+    refused_with(
+        run("rollback orders --time 2001-01-01T00:00:00Z --yes"),
+        2,
+        &["is restorable from"],
+    );
+
+    let done = well(run(
+        "rollback orders --backup good --key added --key changed --key deleted --key same --yes",
+    ));
+    assert_eq!(stdout(&done), "added 1 item, changed 1, deleted 1\n");
+    let expected = [("changed", 1), ("deleted", 1), ("other", 2), ("same", 1)];
+    assert_eq!(
+        items(&node, "orders"),
+        expected.map(|(id, n)| format!(r#"{{"id":"{id}","n":{n}}}"#)).into()
+    );
+
+    let undo = stderr(&done).split('`').nth(1).unwrap().replace('\'', "");
+    well(run(undo.trim_start_matches("forebay ")));
+    assert_eq!(items(&node, "orders"), bad);
     node.stop();
 }

@@ -2,10 +2,12 @@
 //! thread, because only that thread may wait for the object store. They travel as JSON.
 
 use forebay_core::admission::Capacity;
-use forebay_core::archive::ObjectFault;
+use forebay_core::archive::{BackupPlan, ObjectFault, RunSummary};
 use serde::{Deserialize, Serialize};
 
+use crate::auth::pattern_matches;
 pub use crate::index_choice::{ChosenIndex, IndexChoice};
+use crate::rollback::{Rollback, RollbackAction};
 use crate::transfer::{Direction, Place, Transfer, TransferAction};
 
 /// What a router asks.
@@ -19,13 +21,27 @@ pub struct BackupCall {
     /// an earlier table with the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_id: Option<u64>,
+    /// An operator's command has sent the call, and not a router on behalf of an access key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_from_operator: bool,
 }
 
 impl BackupCall {
     /// A call about any table that has or had this name.
     pub fn new(table: impl Into<String>, action: BackupAction) -> BackupCall {
-        BackupCall { table: table.into(), action, table_id: None }
+        BackupCall { table: table.into(), action, table_id: None, is_from_operator: false }
     }
+
+    /// The same from an operator's command.
+    pub fn of_operator(table: impl Into<String>, action: BackupAction) -> BackupCall {
+        BackupCall { is_from_operator: true, ..BackupCall::new(table, action) }
+    }
+}
+
+/// Whether a plan's patterns name the table.
+#[must_use]
+pub fn plan_covers(plan: &BackupPlan, table: &str) -> bool {
+    plan.tables.iter().any(|pattern| pattern_matches(pattern, table))
 }
 
 /// See [`BackupCall`].
@@ -38,6 +54,15 @@ pub enum BackupAction {
     Enable,
     /// About exports or imports.
     Transfer(Direction, TransferAction),
+    /// About rolling the table back in place. Since cluster version 18.
+    Rollback(RollbackAction),
+    /// Lists a page of the runs of backup plans, in the order of their ids. The page after the last one is empty.
+    ListRuns {
+        /// The id of the previous page's last run, or empty.
+        after: String,
+    },
+    /// Lets the run with this id expire now.
+    DeleteRun(String),
     /// Starts a backup of this name.
     Create(String),
     /// Describes the backup with this id or name.
@@ -107,6 +132,8 @@ pub enum RestorePoint {
     UnixMillis(u64),
     /// The backup with this id or name.
     Backup(String),
+    /// The table's backup in the run with this id, or in the last complete run of the plan with this name.
+    Run(String),
 }
 
 /// What a router gets.
@@ -127,6 +154,12 @@ pub struct BackupReply {
     /// For [`TransferAction::Inspect`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Box<Place>>,
+    /// For [`BackupAction::ListRuns`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<RunSummary>,
+    /// For [`BackupAction::Rollback`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<Box<Rollback>>,
 }
 
 /// A backup.

@@ -14,6 +14,7 @@
 //! | `sts` | the calls that issue temporary credentials |
 //! | [`backup`] | the calls that a node serves from the archive |
 //! | [`restore`] | the commands with which it fetches those calls, and restores tables |
+//! | [`rollback`] | the calls that roll a table back in place |
 //! | [`transfer`] | the calls about exports and imports |
 //! | `index_choice` | the indexes that a restore keeps |
 //! | `namespace` | separate tables for each access key, in `dev` |
@@ -47,6 +48,7 @@ mod native;
 mod operations;
 mod partiql;
 pub mod restore;
+pub mod rollback;
 mod sts;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@
 mod board;
 mod claims;
 mod holds;
+mod plans;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use board::{Board, BoardCall, BoardReply, ObjectFault, Posting, TaskFault};
 pub use claims::{Claim, Claims};
 pub use holds::{Hold, HoldCommand, Holder};
+pub use plans::{BackupPlan, PlanCommand, RunState, RunSummary};
 
 use crate::keyring::KeyId;
 
@@ -248,6 +250,8 @@ pub enum ArchiveCommand {
     },
     /// Reads or changes the holds, which outlast the leader's term.
     Holds(HoldCommand),
+    /// Reads or changes the backup plans. Since cluster version 18.
+    Plans(PlanCommand),
 }
 
 /// The response to every [`ArchiveCommand`].
@@ -289,4 +293,13 @@ pub struct ArchiveState {
     /// Likewise; without it, they distrust the catalog of backups.
     #[serde(default, skip_serializing_if = "is_default")]
     pub catalogs_backups: bool,
+    /// Whether the cluster has a backup plan.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_plans: bool,
+    /// In response to [`ArchiveCommand::Plans`], by name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub plans: Vec<BackupPlan>,
+    /// In the same response: the time by which items expire, unless the leader has yet to compare its clock.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expiry_micros: Option<u64>,
 }

@@ -4,10 +4,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::derived::stream::stored_micros;
 use crate::global::Regions;
+use crate::item::{ItemRef, Number, ValueRef};
 use crate::table::{Index, KeySchema, Stream, TableSettings};
 
 /// DynamoDB takes an older TTL for a mistake, such as another unit, and keeps the item.
 pub const TTL_AGE_SECONDS_MAX: u64 = 5 * 365 * 86_400;
+
+/// Whether a TTL on `attribute` would delete the item at that time.
+#[must_use]
+pub fn has_expired(item: ItemRef<'_>, attribute: &str, now_seconds: u64) -> bool {
+    let Some(ValueRef::N(expiry)) = item.get(attribute) else { return false };
+    (Number::from(now_seconds.saturating_sub(TTL_AGE_SECONDS_MAX))..=Number::from(now_seconds))
+        .contains(&expiry.to_number())
+}
 
 /// A partition's consumers and expiry rules, by the kind of its table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -68,7 +68,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
+pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX, has_expired};
 pub use consumer::{Consumer, LAG_THROTTLE};
 pub use cursor::{Cursor, Cursors};
 pub use log::{Cause, ChangeLog, FULL_DISK_BUDGET_PART, LeaderWrite, QueuePhase, RecordBuffers};

@@ -84,7 +84,7 @@ pub use request::{
     DescribeNodeRequest, DescribeTableRequest, GetRequest, ListTablesRequest, PutRequest,
     QueryRequest, ReturnValues, ScanRequest, UpdateRequest,
 };
-pub use restore::{ArchivedRestoreRequest, RestoreRequest};
+pub use restore::{ArchivedRestoreRequest, RestoreRequest, item_digest};
 pub use routes::{
     ArchivedRouteChange, ArchivedRoutesReply, ArchivedRoutesRequest, ArchivedShardPlace,
     RouteChange, RoutesReply, RoutesRequest, ShardPlace, entry_digest,

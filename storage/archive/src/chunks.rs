@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Batch, json};
+use crate::replay::PartitionKeys;
 use crate::totals::Totals;
 use crate::transfers::Downloads;
 
@@ -51,12 +52,7 @@ impl Chunks {
         end: Option<&Separator>,
     ) -> Result<Vec<(Option<Totals>, String, u64)>, Error> {
         if self.has_list {
-            let list: Vec<Listed> =
-                archive.store.get_json(&format!("{}/list", self.folder)).await?;
-            let wanted = (0..).zip(list).filter(|(_, it)| overlaps(&it.keys, from, end));
-            return Ok(wanted
-                .map(|(at, it)| (Some(it.totals), self.path(at), it.totals.bytes))
-                .collect());
+            return self.listed(archive, |it| overlaps(it, from, end)).await;
         }
         let Range { start: mut first, mut end } = self.numbers;
         while !from.is_empty() && first + 1 < end {
@@ -70,6 +66,28 @@ impl Chunks {
         let bytes = archive.limits.chunk_bytes as u64;
         Ok((first..self.numbers.end).map(|at| (None, self.path(at), bytes)).collect())
     }
+
+    /// The same for some partition keys. Without a list, all chunks may have them.
+    async fn find_keys(
+        &self,
+        archive: &Archive,
+        keys: &PartitionKeys,
+    ) -> Result<Vec<(Option<Totals>, String, u64)>, Error> {
+        match self.has_list {
+            true => self.listed(archive, |it| keys.overlap(it)).await,
+            false => self.find(archive, &[], None).await,
+        }
+    }
+
+    async fn listed(
+        &self,
+        archive: &Archive,
+        is_wanted: impl Fn(&KeyRange) -> bool,
+    ) -> Result<Vec<(Option<Totals>, String, u64)>, Error> {
+        let list: Vec<Listed> = archive.store.get_json(&format!("{}/list", self.folder)).await?;
+        let wanted = (0..).zip(list).filter(|(_, it)| is_wanted(&it.keys));
+        Ok(wanted.map(|(at, it)| (Some(it.totals), self.path(at), it.totals.bytes)).collect())
+    }
 }
 
 /// A cursor over the items of chunks. It skips the keys that an earlier chunk has passed.
@@ -80,6 +98,8 @@ pub(crate) struct Reader {
     offsets: Range<usize>,
     from: Vec<u8>,
     end: Option<Separator>,
+    /// The keys that it yields, unless it yields all.
+    only: Option<PartitionKeys>,
     /// Of the entire chunks so far.
     pub(crate) read: Totals,
     /// Of their wanted items.
@@ -91,7 +111,23 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(rest: Downloads<'static, Option<Totals>>) -> Reader {
         let (chunk, offsets, from, end, read, taken, expected) = Default::default();
-        Reader { rest, chunk, offsets, from, end, read, taken, expected }
+        Reader { rest, chunk, offsets, from, end, only: None, read, taken, expected }
+    }
+
+    /// Reads some partition keys.
+    pub(crate) fn of_keys(
+        archive: &Archive,
+        mut ranges: Vec<Chunks>,
+        keys: PartitionKeys,
+    ) -> Reader {
+        ranges.retain(|it| keys.overlap(&it.keys));
+        let shared = (archive.clone(), keys.clone());
+        let find = move |range: Chunks| {
+            let (archive, keys) = shared.clone();
+            async move { range.find_keys(&archive, &keys).await }
+        };
+        let found = stream::iter(ranges).then(find).map_ok(|it| stream::iter(it).map(Ok));
+        Reader { only: Some(keys), ..Reader::new(Downloads::new(archive, found.try_flatten())) }
     }
 
     /// Reads the keys from `from` up to `end`.
@@ -138,6 +174,17 @@ impl Reader {
             }
             if let Some(last) = last {
                 self.from = [last, &[0]].concat();
+            }
+            if let Some(only) = &self.only {
+                let mut kept = Batch::default();
+                while wanted.start < wanted.end
+                    && let Some((key, item)) = self.chunk.next_at(&mut wanted.start)
+                {
+                    if only.contains(key) {
+                        kept.push(key, item);
+                    }
+                }
+                (wanted, self.chunk) = (0..kept.bytes().len(), kept);
             }
             (self.offsets, self.read) = (wanted, self.read + totals);
         }

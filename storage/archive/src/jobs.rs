@@ -1,4 +1,4 @@
-//! The records of jobs that outlive a node: exports and imports. Their contents are opaque here.
+//! The records of jobs that outlive a node: exports, imports and rollbacks. Their contents are opaque here.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub struct JobRecords {
 }
 
 impl JobRecords {
-    /// `kind` is `export` or `import`.
+    /// `kind` is `export`, `import` or `rollback`.
     #[must_use]
     pub fn new(archive: &Archive, cluster: ClusterId, kind: &str) -> JobRecords {
         JobRecords { store: archive.store.clone(), stem: format!("{cluster}/{kind}") }

@@ -27,6 +27,7 @@
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items; a large table's are in ranges, as above | backups |
 //! | `backups/ID.pinned`, `backup-chunks/ID/recipe-TIME` | the backup is restorable from the table's own objects; from which. Since cluster version 15, like the next two | backups |
+//! | `backup-runs/ID.begun`, `….ended`, `….expired` | a run of a backup plan, with the id of each table's backup; the intent to delete it. Since cluster version 18 | plans |
 //! | `catalog/HASH.ID.TABLE`, `….BYTES` | empty; the backup is of this table, whose name has this hash; it is complete, with this size. Release 0.3.0 ignores it, like the next two | backups, maintenance |
 //! | `catalog/whole` | every backup has an entry, except those that this object lists. Since cluster version 16 | maintenance |
 //! | `table-names/TABLE.HASH` | empty; the table's name has this hash | maintenance |
@@ -34,6 +35,7 @@
 //! | `pins/TABLE-TIME-OWNER` | the table's objects from that time on must stay, also in adopted folders; it holds its own time | backups, jobs |
 //! | `work/OWNER/…` | a large job's tasks, their results, and the regrouped log, until it ends | jobs |
 //! | `exports/ID.begun`, `exports/ID.ended` | an export's request and outcome; `imports/` likewise. Since cluster version 13 | transfers |
+//! | `rollbacks/ID.begun`, `rollbacks/ID.ended` | a rollback's request, mark and outcome. Since cluster version 18 | rollbacks |
 //! | `export-steps/ID/STEP` | what it need not repeat; `import-steps/` likewise | transfers |
 //!
 //! `CLUSTER` and `TABLE` are ids in hexadecimal. `NAME` is a time in microseconds and a random number, so names are

@@ -69,7 +69,7 @@ mod work;
 mod writeback;
 
 pub use archive::{Archive, Limits};
-pub use backup::{Backup, BackupFilter, Backups};
+pub use backup::{Backup, BackupFilter, Backups, Maker, PlanRun, RunRecord, RunTable, Runs};
 pub use definition::{ArchivedTable, Definition};
 pub use error::Error;
 pub use findings::Mismatch;

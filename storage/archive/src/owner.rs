@@ -21,6 +21,8 @@ pub enum Owner {
     Export(String),
     /// The import with this id.
     Import(String),
+    /// The rollback with this id.
+    Rollback(String),
 }
 
 impl Owner {
@@ -33,6 +35,7 @@ impl Owner {
             ("backup", id) => Owner::Backup(id.to_owned()),
             ("export", id) => Owner::Export(id.to_owned()),
             ("import", id) => Owner::Import(id.to_owned()),
+            ("rollback", id) => Owner::Rollback(id.to_owned()),
             _ => return None,
         })
     }
@@ -54,6 +57,7 @@ impl fmt::Display for Owner {
             Owner::Backup(id) => write!(f, "backup-{id}"),
             Owner::Export(id) => write!(f, "export-{id}"),
             Owner::Import(id) => write!(f, "import-{id}"),
+            Owner::Rollback(id) => write!(f, "rollback-{id}"),
         }
     }
 }

@@ -65,6 +65,13 @@ impl Verification {
 }
 
 impl Timeline {
+    /// Whether the records prove that the table was not written after this time. The start of a run counts as a
+    /// write, because the writes of a gap have no records.
+    #[must_use]
+    pub fn is_unwritten_after(&self, micros: u64) -> bool {
+        self.index.runs.iter().all(|run| run.written.is_some() && run.written_micros <= micros)
+    }
+
     /// The time of the last snapshot, or else the first restorable one; None if no newer snapshot can be written.
     pub(crate) fn unsnapshotted_since_micros(&self) -> Option<u64> {
         let since = self.index.snapshots.last().map(|it| it.name.micros).or(self.earliest_micros());

@@ -39,6 +39,8 @@ const GUARDED: &[&str] = &[
     "/skipped/",
     "/recoveries/",
     "/backups/",
+    "/backup-runs/",
+    "/rollbacks/",
     "/pins/",
 ];
 

@@ -93,6 +93,7 @@
 //! | every node ends with the newest cluster version active, also where the cluster began with the first | once, with the former | `upgrade` |
 //! | a restore equals the chosen history at its time; the reference replica finds no difference | runs with `--archive`, every 4 s | `archive` |
 //! | a restored backup has every acknowledged key; transactions are whole across tables that are restored together | runs with `--restores` | `archive` |
+//! | each run of a backup plan equals the chosen history, and keeps its backups for its retention; a rollback replaces exactly the items of its mark | runs with `--plans` | `archive` |
 //! | a base has the last chosen item of each key; no full disk keeps a feed's cursor from moving | the same | `archive` |
 //! | the archive has no gap unless a budget was exceeded, keeps its retention period, and reaches the last write | the same | `archive` |
 //! | after a rollback or a clone, a restore has its own client's writes and no others; a deleted table's has all | runs with `--forks`, three times a second | `archive::forks` |
@@ -270,6 +271,8 @@ pub struct Options {
     pub archive: bool,
     /// With `archive`: a backup, and all tables at one time, are restored into the running cluster.
     pub restores: bool,
+    /// With `restores`, and instead of its restores: a backup plan runs, and a table is rolled back beside a writer.
+    pub plans: bool,
     /// Wall clocks step, and backups are checked. It needs `archive`.
     pub clocks: bool,
     /// A paused node's clock stops.
@@ -324,6 +327,7 @@ impl Options {
             retries: false,
             archive: false,
             restores: false,
+            plans: false,
             clocks: false,
             stopping_clocks: false,
             idle: false,
@@ -545,6 +549,16 @@ pub struct Stats {
     pub restored_tables: u64,
     /// Restores of those tables, from their own archives, that equalled the chosen history.
     pub restores_of_restored: u64,
+    /// Runs of a backup plan that equalled the chosen history.
+    pub plan_runs: u64,
+    /// The backups that those runs have reused.
+    pub reused_backups: u64,
+    /// Those runs that have expired.
+    pub expired_runs: u64,
+    /// Rollbacks that equalled the chosen history.
+    pub rollbacks: u64,
+    /// The items that they have left alone, because a client had written them.
+    pub items_left_alone: u64,
     /// The unlogged bases that pumps have begun to read.
     pub unlogged_bases_begun: u64,
     /// Those that they have completed.

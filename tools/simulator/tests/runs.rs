@@ -165,6 +165,10 @@ pub(crate) fn indexes_and_splits(seed: u64) -> Options {
     Options { splits: true, ..indexes(seed) }
 }
 
+pub(crate) fn plans(seed: u64) -> Options {
+    Options { plans: true, ..restores(seed) }
+}
+
 pub(crate) fn restores(seed: u64) -> Options {
     Options { restores: true, ..transactions_and_archive(seed) }
 }

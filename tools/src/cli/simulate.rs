@@ -165,6 +165,9 @@ pub(crate) struct Args {
     /// With --archive, restore a backup, and all tables at one time, into the running cluster
     #[arg(long, requires = "archive")]
     restores: bool,
+    /// With --archive, run a backup plan, and roll a table back beside a writer
+    #[arg(long, requires = "archive", conflicts_with_all = ["restores", "forks", "full_disks"])]
+    plans: bool,
     /// Step the wall clocks by seconds to days, and compare backups with what clients were told;
     /// implies --archive
     #[arg(long)]
@@ -409,7 +412,8 @@ fn options_of(args: &Args, seed: u64) -> Options {
         sick_node: args.sick_node,
         far_zones: args.far_zones,
         identities: args.identities,
-        restores: args.restores,
+        restores: args.restores || args.plans,
+        plans: args.plans,
         archive: args.archive || args.clocks,
         clocks: args.clocks,
         stopping_clocks: args.stopping_clocks,
@@ -530,6 +534,7 @@ fn again(args: &Args, seed: u64) -> String {
     let additions = [
         (args.archive, " --archive"),
         (args.restores, " --restores"),
+        (args.plans, " --plans"),
         (args.clocks, " --clocks"),
         (args.stopping_clocks, " --stopping-clocks"),
         (args.idle, " --idle"),

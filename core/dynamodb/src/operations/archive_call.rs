@@ -20,7 +20,7 @@ pub(super) fn send(table: &str, action: BackupAction) -> Next {
 
 /// The request for a [`Next::Archive`]. See [`BackupCall::table_id`] for `table_id`.
 pub(crate) fn archive_request(table: String, action: BackupAction, table_id: Option<u64>) -> Next {
-    let backup = BackupCall { table, action, table_id };
+    let backup = BackupCall { table_id, ..BackupCall::new(table, action) };
     let command = serde_json::to_vec(&Admin { backup }).expect("plain data serializes");
     Next::send(NativeRequest::new(&AdminRequest { command: &command }))
 }

@@ -1,8 +1,10 @@
 //! The table of admin operations. The `match` expressions have no wildcard arm for commands, so a new command does not
 //! compile until it has a row.
 
+use forebay_core::archive::PlanCommand;
 use forebay_dynamodb::auth::AccessCommand as Acc;
 use forebay_dynamodb::backup::BackupAction as Bak;
+use forebay_dynamodb::rollback::RollbackAction as Roll;
 use forebay_dynamodb::transfer::{Direction, TransferAction};
 
 use super::{AdminAnswer, AdminCommand, HoldCommand, KeyCommand, SECRETS_DENIED};
@@ -174,6 +176,9 @@ impl AdminCommand {
                 Arch::Describe | Arch::Board(_) | Arch::AwaitDeletion { .. } | Arch::Definitions { .. }
                 | Arch::Holds(HoldCommand::List(_))  => row!(Operator, [Archive],  Never),
                 Arch::Holds(_)                       => row!(Operator, [Archive],  Manual "ChangeHold"),
+                Arch::Plans(PlanCommand::List)       => row!(Operator, [Archive],  Never),
+                Arch::Plans(PlanCommand::Put(_))     => row!(Operator, [Archive],  Change "PutBackupPlan"),
+                Arch::Plans(PlanCommand::Delete(_))  => row!(Operator, [Archive],  Change "DeleteBackupPlan"),
             },
             Restore(command) => match **command {
                 // `Create` and `Describe` list no response, because they respond with a `TableReply` instead of an
@@ -194,6 +199,12 @@ impl AdminCommand {
                 Bak::Create(_)                       => row!(Operator, [Backup],   Always "CreateBackup"),
                 Bak::Delete(_)                       => row!(Operator, [Backup],   Always "DeleteBackup"),
                 Bak::Restore { .. }                  => row!(Operator, [Backup],   Always "RestoreTable"),
+                Bak::DeleteRun(_)                    => row!(Operator, [Backup],   Always "DeleteBackupRun"),
+                Bak::Rollback(Roll::Begin(it))
+                    if !it.is_preview                => row!(Operator, [Backup],   Always "RollBackTable"),
+                Bak::Rollback(Roll::Cancel(_))       => row!(Operator, [Backup],   Always "CancelRollback"),
+                Bak::Rollback(Roll::Begin(_) | Roll::Describe(_))
+                | Bak::ListRuns { .. }               => row!(Operator, [Backup],   Never),
                 Bak::Window | Bak::Enable | Bak::Describe(_)
                 | Bak::List { .. }                   => row!(Operator, [Backup],   Never),
                 Bak::Transfer(direction, action) => of_transfer(*direction, action),

@@ -13,6 +13,7 @@
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
 //! | `/archived` | | `json`: each table's earliest restorable time. Since cluster version 15 |
 //! | `/holds` | | `json`: the [holds](Hold) of unfinished backups and exports. Since cluster version 16 |
+//! | `/plans` | | `json`: the [backup plans](BackupPlan). Since cluster version 18 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13 |
 //! | `/quotas` | | `json`: pairs of an id and a [`Quota`](forebay_core::admission::Quota). Since version 18 |
@@ -50,7 +51,7 @@ use serde::de::DeserializeOwned;
 use super::Topology;
 use crate::audit::{Log, Record};
 use crate::cluster::archive::Archived;
-use crate::cluster::archive::protocol::{ClusterArchive, Hold, retired_name};
+use crate::cluster::archive::protocol::{BackupPlan, ClusterArchive, Hold, retired_name};
 use crate::cluster::regions::pairings::Pairings;
 use crate::cluster::security::keys::AccessKeys;
 use crate::cluster::tables::catalog::Partitions;
@@ -74,6 +75,8 @@ pub const ARCHIVE_KEY: &str = "/archive";
 pub(super) const ARCHIVED_KEY: &str = "/archived";
 /// Key of the holds, which keep tables from being deleted during backups and exports.
 pub(super) const HOLDS_KEY: &str = "/holds";
+/// Key of the backup plans.
+pub(super) const PLANS_KEY: &str = "/plans";
 /// Key of the item with the *pairings*, which say how to connect to the other regions that this cluster replicates
 /// with.
 pub(super) const REGIONS_KEY: &str = "/regions";
@@ -223,6 +226,8 @@ pub enum Known {
     /// The holds of unfinished backups and exports. A hold keeps a table from being deleted while the job still needs
     /// it.
     Holds(Vec<Hold>),
+    /// The backup plans.
+    Plans(Vec<BackupPlan>),
     /// The cluster's region name, and how to connect to the other regions that it replicates with.
     Pairings(Pairings),
     /// The access rights that are granted to the holders of TLS certificates.
@@ -276,6 +281,9 @@ pub fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(HOLDS_KEY.as_bytes()) {
         return read_json(item).map(Known::Holds);
     }
+    if name == Some(PLANS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Plans);
+    }
     if name == Some(REGIONS_KEY.as_bytes()) {
         return read_json(item).map(Known::Pairings);
     }
@@ -322,6 +330,7 @@ pub fn read_tables<'a>(items: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec
             | Known::Audit(_)
             | Known::Archived(_)
             | Known::Holds(_)
+            | Known::Plans(_)
             | Known::Archive(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),

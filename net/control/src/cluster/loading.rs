@@ -97,6 +97,7 @@ impl SystemState {
             Known::Archive(archive) => self.archiving.stored = Some(archive),
             Known::Archived(archived) => self.archiving.archived = archived,
             Known::Holds(holds) => self.archiving.holds.all = holds,
+            Known::Plans(plans) => self.archiving.plans = plans,
             Known::Policy(policy) => self.credentials.policy = policy.into(),
             Known::Quotas(quotas) => self.catalog.quotas = quotas,
             Known::KeyUse(id, unix_seconds) => self.key_uses.load(id, unix_seconds),

@@ -47,13 +47,23 @@ pub async fn begin_backup(
     table: ArchivedTable,
     name: &str,
 ) -> Result<Backup, Error> {
+    new_backup(archive, cluster, table, name).await?.begin(archive).await
+}
+
+/// The same, without recording it yet.
+pub(crate) async fn new_backup(
+    archive: &Archive,
+    cluster: &Shards,
+    table: ArchivedTable,
+    name: &str,
+) -> Result<Backup, Error> {
     let mut archive = archive.clone();
     ClusterTime::install(&mut archive).synchronize(cluster).await?;
     let marked_micros = match table.definition.settings.is_archived() {
         true => mark(cluster, &**archive.runtime(), table.key.id, BEGIN_PATIENCE).await.ok(),
         false => None,
     };
-    archive.begin_backup(table, name, marked_micros).await
+    Ok(Backup::new(&**archive.runtime(), table, name, marked_micros))
 }
 
 /// [`secure_backup`] and [`copy_backup`], without other nodes.

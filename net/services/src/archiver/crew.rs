@@ -222,7 +222,8 @@ pub(crate) async fn take_tasks(
 }
 
 fn spec_of(cluster: &Shards, posting: &Posting, verify_bytes_per_second: u64) -> JobSpec {
-    let transfers = [JobKind::Backup, JobKind::Restore, JobKind::Export, JobKind::Import];
+    let transfers =
+        [JobKind::Backup, JobKind::Restore, JobKind::Export, JobKind::Import, JobKind::Rollback];
     let (kind, bytes_per_second) = match transfers.into_iter().find(|it| it.name() == posting.kind)
     {
         Some(kind) => (

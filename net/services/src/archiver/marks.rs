@@ -33,6 +33,10 @@ use crate::ClusterError;
 /// Ticks in flight to one shard.
 pub(super) const TICKS_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Tables that are marked at a time.
+const TABLES_MAX: usize = 32;
+/// Timestamps that are so far ahead of another table's come from a wrong clock.
+const AHEAD_MICROS: u64 = 60_000_000;
 
 /// Returns a time, in whole milliseconds, whose state has every write that was acknowledged before this call, and none
 /// that begins after it. `cluster` must name the shards of all nodes.
@@ -46,10 +50,68 @@ pub async fn mark(
         return Ok(runtime.now_micros());
     }
     let marker = Marker { cluster, runtime, table, obstacle: RefCell::default() };
-    timeout(runtime, patience, marker.run()).await.ok_or_else(|| {
-        let leaderless = || "a partition has no leader; see `forebay admin groups`".to_owned();
-        Error::Behind(marker.obstacle.take().unwrap_or_else(leaderless))
-    })
+    marker.within(patience, marker.run()).await
+}
+
+/// [`mark`] for several tables, which get one time, so that each transaction is in all of their states or in none.
+/// Returns each table's time, or why it has none.
+///
+/// A wrong clock may have put some tables' timestamps far ahead. Raising the other tables' clocks to those would cost
+/// them their restorable times too, so such tables get a time of their own, and get it first. A transaction that is
+/// part of their state has then put all its tables ahead, which the marks of the other tables reveal.
+pub(crate) async fn mark_together(
+    cluster: &Shards,
+    runtime: &dyn Runtime,
+    tables: &[u64],
+    patience: Duration,
+) -> BTreeMap<u64, Result<u64, Error>> {
+    let marker = |table| Marker { cluster, runtime, table, obstacle: RefCell::default() };
+    let prepare = async |table: u64| {
+        let marker = marker(table);
+        let prepared = marker.within(patience, marker.prepare()).await;
+        // Tables are marked one after the other, so only their times at one instant can be compared.
+        (
+            table,
+            prepared.map(|(begun, micros)| {
+                (begun, micros, micros.saturating_sub(forebay_archive::micros(runtime.elapsed())))
+            }),
+        )
+    };
+    let (mut results, mut rest, mut ahead_from) = (BTreeMap::new(), tables.to_vec(), None);
+    while !rest.is_empty() {
+        let mut prepared = Vec::new();
+        for (table, result) in
+            stream::iter(rest).map(&prepare).buffered(TABLES_MAX).collect::<Vec<_>>().await
+        {
+            match result {
+                Ok((_, _, zero_micros)) if ahead_from.is_some_and(|it| zero_micros >= it) => {
+                    let words = "a transaction has put its timestamps far ahead".to_owned();
+                    results.insert(table, Err(Error::Behind(words)));
+                }
+                Ok((begun, micros, zero_micros)) => {
+                    prepared.push((table, begun, micros, zero_micros))
+                }
+                Err(error) => _ = results.insert(table, Err(error)),
+            }
+        }
+        let from = *ahead_from
+            .get_or_insert(prepared.iter().map(|it| it.3).min().unwrap_or(0) + AHEAD_MICROS);
+        let has_ahead = prepared.iter().any(|it| it.3 >= from);
+        rest = prepared.extract_if(.., |it| has_ahead && it.3 < from).map(|it| it.0).collect();
+        let common_micros = prepared.iter().map(|it| it.2).max().unwrap_or(0);
+        let close = async |(table, begun, own_micros, _): (u64, Marks, u64, u64)| {
+            let marker = marker(table);
+            let micros =
+                if planted::has(Bug::MarkTablesApart) { own_micros } else { common_micros };
+            let restarted = || Error::Behind("its archiving has begun anew".to_owned());
+            let closed = marker.within(patience, marker.close(&begun, micros)).await;
+            (table, closed.and_then(|is_closed| is_closed.then_some(micros).ok_or_else(restarted)))
+        };
+        results.extend(
+            stream::iter(prepared).map(&close).buffered(TABLES_MAX).collect::<Vec<_>>().await,
+        );
+    }
+    results
 }
 
 /// One partition's tick.
@@ -81,21 +143,42 @@ struct Marker<'a> {
 }
 
 impl Marker<'_> {
+    async fn within<T>(
+        &self,
+        patience: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        timeout(self.runtime, patience, work).await.ok_or_else(|| {
+            let leaderless = || "a partition has no leader; see `forebay admin groups`".to_owned();
+            Error::Behind(self.obstacle.take().unwrap_or_else(leaderless))
+        })
+    }
+
     async fn run(&self) -> u64 {
         loop {
-            // A base may hold a part of a transaction that committed before the run began, at any commit time. So once
-            // all runs have begun, the open locks must end first: the other parts' records then bound that time.
-            let begun = self.round(0).await;
-            let mut marks = self.round(0).await;
-            if marks.values().any(|mark| mark.closed_micros < mark.time_micros) {
-                marks = self.round(greatest_micros(&marks)).await;
-            }
-            let time_micros = greatest_micros(&marks).next_multiple_of(1_000);
-            let had_begun = |it: &Mark| begun.values().any(|old| old.incarnation == it.incarnation);
-            if self.round(time_micros).await.values().all(had_begun) {
+            let (begun, time_micros) = self.prepare().await;
+            if self.close(&begun, time_micros).await {
                 return time_micros;
             }
         }
+    }
+
+    /// Returns the first marks, and the least time that the table can take.
+    async fn prepare(&self) -> (Marks, u64) {
+        // A base may hold a part of a transaction that committed before the run began, at any commit time. So once
+        // all runs have begun, the open locks must end first: the other parts' records then bound that time.
+        let begun = self.round(0).await;
+        let mut marks = self.round(0).await;
+        if marks.values().any(|mark| mark.closed_micros < mark.time_micros) {
+            marks = self.round(greatest_micros(&marks)).await;
+        }
+        (begun, greatest_micros(&marks).next_multiple_of(1_000))
+    }
+
+    /// Closes all partitions at the time. False if a run has begun since the first marks.
+    async fn close(&self, begun: &Marks, time_micros: u64) -> bool {
+        let had_begun = |it: &Mark| begun.values().any(|old| old.incarnation == it.incarnation);
+        self.round(time_micros).await.values().all(had_begun)
     }
 
     /// Marks that cover all keys, each closed at `least_micros` or later.

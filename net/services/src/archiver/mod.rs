@@ -35,6 +35,7 @@ mod time;
 mod verification;
 mod wait;
 
+pub(crate) use backups::new_backup;
 pub use backups::{begin_backup, copy_backup, finish_backup, may_resume_backup, secure_backup};
 pub use claims::claiming;
 pub(crate) use cluster::Admin;
@@ -44,6 +45,7 @@ pub(crate) use crew::take_tasks;
 pub use deleted::flush_deleted;
 pub(crate) use maintenance::inventory::BACKUPS_PER_ROUND;
 pub use maintenance::{Maintenance, MaintenanceOptions, Verifier};
+pub(crate) use marks::mark_together;
 pub use marks::{backlog, describe_backlog, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};
 pub use verification::{SnapshotPolicy, VerifyOptions, verify, verify_with};

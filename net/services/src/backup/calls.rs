@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use forebay_archive::{ArchivedTable, Backup, Error, Window, timeout};
+use forebay_archive::{ArchivedTable, Backup, Error, Maker, Window, timeout};
 use forebay_core::admission::Capacity;
 use forebay_core::archive::Holder;
 use forebay_core::table::{Index, TableSettings, TableStatus};
@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::restore::create_closed;
 use super::{Catalog, Result, Source, of_archive};
-use crate::archiver::{begin_backup, wait_restorable};
+use crate::archiver::{new_backup, wait_restorable};
 
 /// The most backups in one reply. The admin protocol limits a reply's size.
 const LISTED_MAX: usize = 101;
@@ -29,7 +29,7 @@ impl Catalog {
     /// Executes one backup or restore call of the API. If the call asks for a new backup or restore, that work is only
     /// begun.
     pub async fn serve(&self, call: BackupCall) -> Result<BackupReply> {
-        let BackupCall { table, action, table_id } = call;
+        let BackupCall { table, action, table_id, is_from_operator } = call;
         let check_table = |found: &ArchivedTable| match table_id.is_none_or(|it| it == found.key.id)
         {
             true => Ok(()),
@@ -41,7 +41,18 @@ impl Catalog {
         let describes = matches!(action, BackupAction::Describe(_) | BackupAction::List { .. });
         let backups = match action {
             BackupAction::Window | BackupAction::Enable => return self.window(&table).await,
-            BackupAction::Transfer(..) => unreachable!("a node passes these to `Transfers`"),
+            BackupAction::Transfer(..) | BackupAction::Rollback(_) => {
+                unreachable!("a node passes these to their own services")
+            }
+            BackupAction::ListRuns { after } => {
+                return Ok(BackupReply {
+                    runs: self.runs(&after, LISTED_MAX).await?,
+                    ..BackupReply::default()
+                });
+            }
+            BackupAction::DeleteRun(id) => {
+                return self.delete_run(&id).await.map(|()| BackupReply::default());
+            }
             BackupAction::Create(name) => {
                 let table = self.existing(&table).await?;
                 let definition = &table.definition;
@@ -53,8 +64,10 @@ impl Catalog {
                     return Err(BackupError::new(BackupFault::TableInUse, message));
                 }
                 let (cluster, id) = self.own.as_ref().expect("the table is live");
-                let begun = begin_backup(&self.archive, &cluster.shards(*id), table, &name).await;
-                let begun = begun.map_err(of_archive)?;
+                let new = new_backup(&self.archive, &cluster.shards(*id), table, &name).await;
+                let mut new = new.map_err(of_archive)?;
+                new.maker = is_from_operator.then_some(Maker::Operator);
+                let begun = new.begin(&self.archive).await.map_err(of_archive)?;
                 if let Err(error) = self.hold(&begun.table, Holder::Backup(name), &begun.id).await {
                     // The backup is rejected, so delete its record from the archive. If that deletion fails, the backup
                     // worker later finds the record, and completes the backup or reports it as failed.
@@ -71,10 +84,9 @@ impl Catalog {
             BackupAction::Delete(backup) => {
                 let backup = self.find_backup(&table, &backup, true).await?;
                 check_table(&backup.table)?;
+                self.check_maker(&backup, is_from_operator).await?;
                 self.check_deletable(&backup).await?;
-                if let Some((cluster, _)) = &self.own {
-                    cluster.check_unread(&backup.id).await?;
-                }
+                self.check_unread(|id| id == backup.id).await?;
                 self.delete(&backup).await?;
                 vec![backup]
             }
@@ -164,6 +176,39 @@ impl Catalog {
             self.note_missing_objects(&backups, &mut infos).await;
         }
         Ok(BackupReply { backups: infos, ..BackupReply::default() })
+    }
+
+    /// Fails if the caller may not delete the backup: no one while a run needs it, and only an operator if no
+    /// application has made it.
+    async fn check_maker(&self, backup: &Backup, is_from_operator: bool) -> Result<()> {
+        let runs = self.archive.backups_of(backup.table.key.cluster).runs();
+        let message = match &backup.maker {
+            Some(Maker::Run(maker)) if is_from_operator => {
+                match runs.needing(&backup.id, maker).await.map_err(of_archive)? {
+                    Some(run) => format!(
+                        "run {0} of the backup plan {1} needs this backup; to delete the run, use `forebay backup delete --run {0}`",
+                        run.id, run.plan
+                    ),
+                    None => return Ok(()),
+                }
+            }
+            Some(Maker::Run(_)) => {
+                "this backup belongs to a backup plan, and expires with that plan's runs".to_owned()
+            }
+            Some(Maker::Operator) if !is_from_operator => {
+                "an operator has made this backup, so only `forebay backup delete` can delete it"
+                    .to_owned()
+            }
+            Some(Maker::Operator) | None => return Ok(()),
+        };
+        Err(BackupError::new(BackupFault::BackupInUse, message))
+    }
+
+    /// Fails if an unfinished restore or rollback of the cluster reads a backup whose id `is_meant`.
+    pub(super) async fn check_unread(&self, is_meant: impl Fn(&str) -> bool) -> Result<()> {
+        let Some((cluster, own)) = &self.own else { return Ok(()) };
+        cluster.check_unread(&is_meant).await?;
+        super::rollback::check_unread(&self.archive, *own, &is_meant).await
     }
 
     /// The API reports a window from its first whole second on. As in DynamoDB, an earlier time is rejected.

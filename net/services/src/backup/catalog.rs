@@ -154,6 +154,7 @@ impl Catalog {
     ) -> Result<Found> {
         let time_micros = match point {
             RestorePoint::Backup(backup) => return of_backup(self.backup(name, backup).await?),
+            RestorePoint::Run(run) => return of_backup(self.backup_in_run(name, run).await?),
             RestorePoint::Latest => None,
             RestorePoint::UnixMillis(millis) => Some(millis.saturating_mul(1000)),
         };
@@ -275,7 +276,7 @@ impl Catalog {
     }
 }
 
-fn of_backup(backup: Backup) -> Result<Found> {
+pub(super) fn of_backup(backup: Backup) -> Result<Found> {
     let bytes = backup.totals().map(|it| it.bytes).or(backup.pinned_bytes);
     let Some((time_micros, estimated_bytes)) = backup.time_micros().zip(bytes) else {
         return Err(of_archive(Error::IncompleteBackup(backup.name)));

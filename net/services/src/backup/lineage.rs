@@ -26,7 +26,9 @@ impl Catalog {
     pub async fn find(&self, name: &str, id: Option<u64>, point: &RestorePoint) -> Result<Found> {
         let wanted_micros = match point {
             _ if self.only.is_some() => return self.find_in(self.only, name, id, point).await,
-            RestorePoint::Backup(_) => return self.find_in(None, name, id, point).await,
+            RestorePoint::Backup(_) | RestorePoint::Run(_) => {
+                return self.find_in(None, name, id, point).await;
+            }
             RestorePoint::Latest => u64::MAX,
             RestorePoint::UnixMillis(millis) => millis.saturating_mul(1000),
         };
@@ -97,7 +99,16 @@ impl Catalog {
     /// The deletion is allowed once an operator has confirmed with `forebay archive adopt` that no other cluster needs
     /// the folder.
     pub(super) async fn check_deletable(&self, backup: &Backup) -> Result<()> {
-        let folder = backup.table.key.cluster;
+        let arguments = format!("{} {}", backup.table.name(), backup.id);
+        self.check_folder_deletable(backup.table.key.cluster, &arguments).await
+    }
+
+    /// The same for anything in `folder` that `forebay backup delete` deletes with these arguments.
+    pub(super) async fn check_folder_deletable(
+        &self,
+        folder: ClusterId,
+        arguments: &str,
+    ) -> Result<()> {
         if self.cluster_id().is_none_or(|own| own == folder)
             || self.ancestors().await?.iter().any(|it| it.is_adopted && it.cluster_id == folder.0)
         {
@@ -105,9 +116,7 @@ impl Catalog {
         }
         let message = format!(
             "this backup is from before a fork, and may belong to another cluster too; delete it with `forebay backup \
-             delete {} {} --archive URL --yes`, or after `forebay archive adopt {folder}`",
-            backup.table.name(),
-            backup.id
+             delete {arguments} --archive URL --yes`, or after `forebay archive adopt {folder}`"
         );
         Err(BackupError::new(BackupFault::BackupInUse, message))
     }

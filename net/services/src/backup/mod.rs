@@ -1,10 +1,12 @@
-//! Backups, restores, exports and imports, as commands and nodes carry them out.
+//! Backups, restores, rollbacks, exports and imports, as commands and nodes carry them out.
 //!
 //! | module | job |
 //! |---|---|
 //! | `worker` | on the system leader's node: receives the API's calls, and completes backups |
 //! | `calls` | serves one [`BackupCall`](forebay_dynamodb::backup::BackupCall) |
 //! | [`restore`] | every step of a restore |
+//! | [`plans`] | makes the runs of backup plans, and lets them expire |
+//! | [`rollback`] | returns a live table to an earlier state |
 //! | `transfer` | the API's exports and imports |
 //! | [`tasks`] | on every node: performs the tasks of large jobs |
 //! | `catalog` | finds a table's past state or a backup in the archive |
@@ -19,8 +21,10 @@ mod catalog;
 mod detached;
 mod lineage;
 mod listing;
+pub mod plans;
 mod present;
 pub mod restore;
+pub mod rollback;
 mod system;
 pub mod tasks;
 mod transfer;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{ClusterId, Definition, Remembered, Runtime};
-use forebay_core::archive::{ArchiveCommand, ArchiveState};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, PlanCommand};
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{TableDescription, from_json, to_json};
@@ -169,6 +169,30 @@ impl SystemClient {
     /// The cluster's archive and its keys.
     pub async fn archive_state(&self) -> Result<ArchiveState> {
         self.ask_archive(ArchiveCommand::Describe).await
+    }
+
+    /// Sends a command about backup plans. The response has all plans.
+    pub async fn plans(&self, command: PlanCommand) -> Result<ArchiveState> {
+        self.ask_archive(ArchiveCommand::Plans(command)).await
+    }
+
+    /// The definitions of all tables, as the archive stores them.
+    pub(super) async fn definitions(&self) -> Result<Vec<Definition>> {
+        let (mut all, mut after) = (Vec::new(), 0);
+        loop {
+            let page = self
+                .ask_archive(ArchiveCommand::Definitions { known: (0, 0), after })
+                .await?
+                .definitions;
+            let Some((last, _)) = page.last() else { return Ok(all) };
+            after = *last;
+            for (_, item) in page {
+                let mut definition =
+                    item.and_then(|it| Definition::from_bytes(&it)).ok_or_else(unexpected)?;
+                definition.settings.feature_state = Default::default();
+                all.push(definition);
+            }
+        }
     }
 
     pub(super) async fn remembered(&self, id: ClusterId) -> Result<Remembered> {

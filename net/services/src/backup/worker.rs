@@ -1,20 +1,24 @@
 //! Serves the API's backup calls, and runs the backups that those calls begin, on the node that leads the system group.
 //! An incomplete backup is recorded in the archive, so after a change of leader the new leader's node completes it.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Backup, ClusterId, Error, JobRecords, Owner, Recipe};
+use forebay_archive::{Archive, Backup, ClusterId, Error, JobRecords, Maker, Owner, Recipe};
 use forebay_core::archive::{Hold, Holder};
-use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupError, BackupFault};
+use forebay_dynamodb::backup::{
+    BackupAction, BackupCall, BackupDefect, BackupError, BackupFault, BackupReply,
+};
 use forebay_dynamodb::restore::RestoreCommand;
 use futures_util::StreamExt as _;
 use tokio::task::spawn_local;
 
 use super::access::on_job_thread;
+use super::plans::Planner;
+use super::rollback::Rollbacks;
 use super::transfer::{Buckets, Runner};
 use super::{Access, Catalog, Result, SystemClient, of_archive, time};
 use crate::archiver::{BACKUPS_PER_ROUND, claiming, copy_backup, may_resume_backup, secure_backup};
@@ -60,11 +64,13 @@ struct Worker {
     /// The error of the last search for unfinished backups. None if that search succeeded.
     search_error: RefCell<Option<String>>,
     transfers: Runner,
+    /// Empty until the archive has been opened.
+    services: OnceCell<(Planner, Rollbacks)>,
 }
 
 /// Serves backup calls, and never returns. The tasks that it spawns end when the thread's runtime is dropped, which may
 /// happen at any point. `report` is called regularly with the problems that no scheduler job shows: permanently failed
-/// backups, and a failed search for unfinished ones.
+/// backups, a failed search for unfinished ones, and the missed and failing runs of backup plans.
 pub async fn serve_calls(
     connect: Connect,
     id: ClusterId,
@@ -88,6 +94,7 @@ pub async fn serve_calls(
         seen: RefCell::default(),
         failed: RefCell::default(),
         search_error: RefCell::default(),
+        services: OnceCell::new(),
     });
     let serve = async {
         loop {
@@ -102,11 +109,33 @@ pub async fn serve_calls(
     let publish = async {
         loop {
             let Worker { errors, failed, search_error, .. } = &*worker;
-            report(problems(&errors.borrow(), &failed.borrow(), search_error.borrow().as_deref()));
+            let mut all =
+                problems(&errors.borrow(), &failed.borrow(), search_error.borrow().as_deref());
+            let of_plans = worker.services.get().map(|(planner, _)| planner.problems());
+            all.extend(of_plans.into_iter().flatten().take(FAILED_REPORTED_MAX));
+            report(all);
             sleep(REPORT_INTERVAL).await;
         }
     };
-    tokio::join!(serve, worker.search(), backups, worker.transfers.run(), publish);
+    let services = async {
+        // The search for unfinished backups reports an archive that cannot be opened.
+        let (planner, rollbacks) = loop {
+            match worker.services() {
+                Ok(services) => break services,
+                Err(_) => sleep(SEARCH_INTERVAL).await,
+            }
+        };
+        let copy = async |backup, recipe, job: &Job| worker.copy_here((backup, recipe), job).await;
+        tokio::join!(planner.run(copy), rollbacks.run());
+    };
+    tokio::join!(
+        serve,
+        worker.search(),
+        backups,
+        worker.transfers.run(),
+        Box::pin(services),
+        publish
+    );
 }
 
 /// Returns the problems to report to operators: a failed search for unfinished backups, and the backups that have
@@ -128,12 +157,34 @@ impl Worker {
         Ok(Catalog { archive, own: Some((self.cluster.clone(), self.id)), only: None })
     }
 
+    fn services(&self) -> Result<&(Planner, Rollbacks)> {
+        if let Some(services) = self.services.get() {
+            return Ok(services);
+        }
+        let patience =
+            BACKUP_PATIENCE + 2 * Duration::from_millis(self.access.settings.interval_millis);
+        let services = (Planner::new(self.catalog()?, patience), Rollbacks::new(self.catalog()?));
+        Ok(self.services.get_or_init(|| services))
+    }
+
     async fn serve(self: Rc<Worker>, id: u64, call: BackupCall) {
         let (creates, table) = (matches!(call.action, BackupAction::Create(_)), call.table.clone());
         let deletes = matches!(call.action, BackupAction::Delete(_));
         let mut result = match call.action {
             BackupAction::Transfer(direction, action) => {
                 self.transfers.serve(call.table, direction, action).await
+            }
+            BackupAction::Rollback(action) => {
+                let served = async { self.services()?.1.serve(&table, action).await }.await;
+                served.map(|it| BackupReply {
+                    rollback: Some(Box::new(it)),
+                    ..BackupReply::default()
+                })
+            }
+            BackupAction::DeleteRun(_) => {
+                let deleted = async { self.catalog()?.serve(call).await }.await;
+                self.services.get().inspect(|(planner, _)| planner.note_change());
+                deleted
             }
             BackupAction::Delete(ref backup) => {
                 let key = (table.clone(), backup.clone());
@@ -213,6 +264,11 @@ impl Worker {
         // Skip the manifests that cannot be read, so that one unreadable manifest does not delay the other backups.
         for backup in manifests.collect::<Vec<_>>().await.into_iter().flatten() {
             let (id, folder) = (backup.id.clone(), backup.table.key.cluster);
+            // Its planner completes it, because it must keep its run's time.
+            if folder == self.id && matches!(backup.maker, Some(Maker::Run(_))) {
+                self.seen.borrow_mut().insert(id);
+                continue;
+            }
             if backup.time_micros().is_none() && holds.iter().all(|it| it.id != id) {
                 if !may_resume_backup(&catalog.archive, &backup).await.map_err(of_archive)? {
                     self.errors.borrow_mut().insert(id.clone(), OUTDATED.to_owned());

@@ -76,11 +76,16 @@ impl Summary {
         }
     }
 
+    /// Whether the export has the changes of a period, instead of items.
+    pub fn is_incremental(&self) -> bool {
+        self.export_type.as_deref() == Some("INCREMENTAL_EXPORT")
+    }
+
     /// The error says why an import cannot read the export.
     pub fn check_importable(&self) -> Result<(), &'static str> {
         match (&*self.output_format, self.export_type.as_deref()) {
-            (JSON | ION, None | Some("FULL_EXPORT")) => Ok(()),
-            (JSON | ION, _) => Err("it is an incremental export: make a full export"),
+            (JSON | ION, None | Some("FULL_EXPORT" | "INCREMENTAL_EXPORT")) => Ok(()),
+            (JSON | ION, _) => Err("its type is unknown: make a full export"),
             _ => Err("its format is unknown: export it again as DynamoDB JSON"),
         }
     }

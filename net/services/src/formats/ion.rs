@@ -12,8 +12,8 @@ use ion_rs::{Decimal, Element, IonType, List, Sequence, Struct, Value as Ion};
 use super::text::{Lines, Text, invalid};
 
 const MARKER: &str = "$ion_1_0";
-/// DynamoDB's 32 levels, the record around them, and a set of blobs.
-const DEPTH_MAX: usize = 36;
+/// DynamoDB's 32 levels, the record of a change around them, and a set of blobs.
+const DEPTH_MAX: usize = 37;
 /// No item of 400 KB has a longer text. The parsed form is many times larger.
 const RECORD_BYTES_MAX: usize = 4 << 20;
 /// No item has more values.
@@ -66,7 +66,25 @@ pub fn item_bytes(record: &str) -> Result<Vec<u8>, String> {
     item(record)?.to_bytes().map_err(|why| format!("invalid item: {why}"))
 }
 
+/// Encodes the key and the new item in a record of an incremental export. A deleted item has only a key.
+pub fn change_bytes(record: &str) -> Result<(Vec<u8>, Option<Vec<u8>>), String> {
+    let mut change = field(record, "Record")
+        .map_err(|why| format!("in a change, written as {{Record:{{…}}}}: {why}"))?;
+    let mut encode = |name| match change.remove(name) {
+        Some(Value::M(map)) => {
+            Item(map).to_bytes().map(Some).map_err(|why| format!("invalid {name}: {why}"))
+        }
+        Some(_) => Err(format!("{name} is not a struct")),
+        None => Ok(None),
+    };
+    Ok((encode("Keys")?.ok_or("the change has no Keys")?, encode("NewImage")?))
+}
+
 fn item(record: &str) -> Result<Item, String> {
+    field(record, "Item").map(Item)
+}
+
+fn field(record: &str, name: &str) -> Result<Map, String> {
     let wrong = || NOT_AN_ITEM.to_owned();
     let record = record.trim_start().trim_start_matches(MARKER).trim_start();
     if !record.starts_with('{') {
@@ -76,8 +94,8 @@ fn item(record: &str) -> Result<Item, String> {
         format!("invalid Ion: {:.200}", error.to_string().lines().next().unwrap_or_default())
     })?;
     // Ion allows a repeated field, but a record holds one item.
-    match Vec::from_iter(record.as_struct().ok_or_else(wrong)?.get_all("Item"))[..] {
-        [item] => map(item.as_struct().ok_or_else(wrong)?).map(Item),
+    match Vec::from_iter(record.as_struct().ok_or_else(wrong)?.get_all(name))[..] {
+        [item] => map(item.as_struct().ok_or_else(wrong)?),
         _ => Err(wrong()),
     }
 }

@@ -279,7 +279,7 @@ impl Client {
         self.impeded_at.borrow().get(&table).is_some_and(|at| *at >= since)
     }
 
-    async fn route(&self, table: u64, key: &[u8]) -> Result<Rc<Partition>> {
+    pub(crate) async fn route(&self, table: u64, key: &[u8]) -> Result<Rc<Partition>> {
         if let Some(known) = self.known(table, key) {
             return Ok(known);
         }
@@ -343,6 +343,21 @@ impl Client {
             self.forget(route);
         }
         Err(error.into())
+    }
+
+    /// Sends any other request to the leader of a cached route, and removes the route if it is outdated.
+    pub(crate) async fn call_route(
+        &self,
+        route: &Rc<Partition>,
+        request: Request<'_>,
+    ) -> std::result::Result<Reply, CallError> {
+        let called = self.call_leader(&mut Members::led_by(route.shard), request, &|_| {}).await;
+        match &called {
+            Ok((shard, _)) if *shard == route.shard => {}
+            Err(error) if error.class().keeps_route() => {}
+            _ => self.forget(route),
+        }
+        called.map(|(_, reply)| reply)
     }
 
     /// Reads the next page (slice) of a table scan. `request` builds the request from the last key that was read.

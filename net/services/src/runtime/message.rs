@@ -31,7 +31,7 @@ pub enum Request<'a> {
     DeleteTable(&'a str),
     /// An admin command, in JSON.
     Admin(&'a [u8]),
-    /// To a closed table.
+    /// To a closed table, or for a rollback.
     Restore(&'a RestoreRequest<'a>),
 }
 

@@ -7,6 +7,7 @@
 
 mod catalog;
 mod deletion;
+mod runs;
 
 use std::collections::BTreeMap;
 
@@ -22,12 +23,14 @@ use crate::layout::{ClusterId, TableKey};
 use crate::owner::Owner;
 use crate::rebuild::Rebuild;
 use crate::replay::{Recipe, Replay};
+use crate::runtime::Runtime;
 use crate::snapshot::{Snapshot, Stored};
 use crate::store::CheckedStore;
 use crate::totals::Totals;
 use crate::transfers::TRANSFERS_MAX;
 use crate::work::Work;
 pub use catalog::BackupFilter;
+pub use runs::{PlanRun, RunRecord, RunTable, Runs};
 
 const BEGUN: &str = "begun";
 const PINNED: &str = "pinned";
@@ -57,9 +60,69 @@ pub struct Backup {
     /// Its estimated size, while it is restorable only through its pin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned_bytes: Option<u64>,
+    /// Who has made it, unless an application has. Rights on its table then do not suffice to delete it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maker: Option<Maker>,
+}
+
+/// See [`Backup::maker`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Maker {
+    /// An operator's command.
+    Operator,
+    /// The run of a backup plan with this id.
+    Run(String),
 }
 
 impl Backup {
+    /// A backup that is requested now, and not recorded yet.
+    pub fn new(
+        runtime: &dyn Runtime,
+        table: ArchivedTable,
+        name: &str,
+        marked_micros: Option<u64>,
+    ) -> Backup {
+        // The request has preceded its marks.
+        let created_micros = runtime.now_micros().min(marked_micros.unwrap_or(u64::MAX));
+        let (id, name) = (Backup::id_of(created_micros, runtime.random() as u32), name.to_owned());
+        let (contents, ranges, pinned_bytes, maker) = Default::default();
+        Backup {
+            id,
+            name,
+            table,
+            created_micros,
+            marked_micros,
+            contents,
+            ranges,
+            pinned_bytes,
+            maker,
+        }
+    }
+
+    /// The id with this time and number.
+    #[must_use]
+    pub fn id_of(micros: u64, number: u32) -> String {
+        format!("{:014}-{number:08x}", micros / 1000)
+    }
+
+    /// Records the backup as incomplete. [`Backup::write`] completes it.
+    pub async fn record(&self, archive: &Archive) -> Result<(), Error> {
+        archive.store.put_shared(&self.path(BEGUN), self).await?;
+        archive.store.put(&self.entry_path(None), &[]).await.map(drop)
+    }
+
+    /// [`Backup::record`] for a request, which must leave nothing behind if it fails.
+    pub async fn begin(self, archive: &Archive) -> Result<Backup, Error> {
+        archive.store.put_json(&self.path(BEGUN), &self).await?;
+        if let Err(error) = archive.store.put(&self.entry_path(None), &[]).await {
+            // If the record stays, the backup is completed like any other.
+            let _ = archive.backups_of(self.table.key.cluster).delete(&self.id).await;
+            return Err(error);
+        }
+        Ok(self)
+    }
+
     /// Whether the text has the form of an id.
     #[must_use]
     pub fn is_id(text: &str) -> bool {
@@ -258,27 +321,7 @@ impl Archive {
         name: &str,
         marked_micros: Option<u64>,
     ) -> Result<Backup, Error> {
-        // The request has preceded its marks.
-        let created_micros = self.runtime().now_micros().min(marked_micros.unwrap_or(u64::MAX));
-        let name = name.to_owned();
-        let id = format!("{:014}-{:08x}", created_micros / 1000, self.runtime().random() as u32);
-        let backup = Backup {
-            id,
-            name,
-            table,
-            created_micros,
-            marked_micros,
-            contents: None,
-            ranges: None,
-            pinned_bytes: None,
-        };
-        self.store.put_json(&backup.path(BEGUN), &backup).await?;
-        if let Err(error) = self.store.put(&backup.entry_path(None), &[]).await {
-            // If the record stays, the backup is completed like any other.
-            let _ = self.backups_of(backup.table.key.cluster).delete(&backup.id).await;
-            return Err(error);
-        }
-        Ok(backup)
+        Backup::new(&**self.runtime(), table, name, marked_micros).begin(self).await
     }
 
     /// The backups of one cluster or of all, oldest first. A backup without an intact manifest is logged and left out.

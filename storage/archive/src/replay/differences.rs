@@ -1,4 +1,4 @@
-//! The items that differ between two states of one key range, for incremental exports.
+//! The items that differ between two states of one key range, for incremental exports and rollbacks.
 
 use forebay_core::global::item_of;
 
@@ -8,6 +8,8 @@ use crate::error::Error;
 /// A key whose item has changed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Difference {
+    /// The encoded key.
+    pub key: Vec<u8>,
     /// The encoded item in the earlier state.
     pub old: Option<Vec<u8>>,
     /// In the later one.
@@ -37,6 +39,7 @@ impl Items {
             let [old, new] = [&old, &new].map(|it| item_of(it).filter(|it| !it.is_empty()));
             if old != new {
                 differences.push(Difference {
+                    key: key.clone(),
                     old: old.map(Vec::from),
                     new: new.map(Vec::from),
                     written_micros,

@@ -11,6 +11,7 @@
 //! replicas are verified. [`Work`](crate::Work) spreads the same steps over key ranges and nodes.
 
 mod differences;
+mod keys;
 mod recipe;
 mod scan;
 mod trace;
@@ -27,6 +28,7 @@ use crate::sort::{Merger, Sorted};
 use crate::timeline::Timeline;
 use crate::totals::Totals;
 pub use differences::Difference;
+pub(crate) use keys::PartitionKeys;
 pub use recipe::Recipe;
 pub(crate) use scan::{Piece, Scan, Scanned, Seen, sort_base};
 

@@ -12,6 +12,7 @@ use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
+use super::PartitionKeys;
 use super::recipe::{Recipe, Start};
 use super::trace::{Trace, combine, comparable_of};
 use crate::archive::Archive;
@@ -68,6 +69,8 @@ pub(crate) struct Scan {
     pub(crate) seen: Seen,
     /// Of a key's writes before this time, the caller may keep only the last.
     pub(crate) settled_micros: u64,
+    /// The keys whose writes are wanted, unless all are.
+    pub(crate) only: Option<PartitionKeys>,
 }
 
 /// Adds a part of a base to the writes. It precedes them all, because a copy after a write only repeats that write.
@@ -78,7 +81,7 @@ pub(crate) fn sort_base(base: &Batch, sorter: &mut Sorter) -> Result<(), Error> 
 
 impl Scan {
     pub(crate) fn new(recipe: Recipe) -> Scan {
-        Scan { recipe, seen: Seen::default(), settled_micros: 0 }
+        Scan { recipe, seen: Seen::default(), settled_micros: 0, only: None }
     }
 
     /// Reads all segments that the recipe needs.
@@ -260,7 +263,9 @@ impl Scan {
         sorter: &mut Sorter,
         base: &mut Batch,
     ) -> Result<(), Error> {
-        for write in record.writes() {
+        for write in
+            record.writes().filter(|it| self.only.as_ref().is_none_or(|only| only.contains(it.key)))
+        {
             let Some(lineage) = self.recipe.lineage_of(write.key) else { continue };
             let Some(at) = lineage.runs.iter().position(|it| *it == run) else { continue };
             if record.changes_items() {

@@ -19,6 +19,16 @@ pub(super) struct Contents {
     pub(super) digest: Digest,
 }
 
+/// One write of a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PastWrite {
+    slot: Slot,
+    /// When it takes effect.
+    pub(super) micros: u64,
+    /// None for a delete.
+    pub(super) item: Option<Digest>,
+}
+
 #[derive(Debug, Default)]
 struct Group {
     origin: Option<Origin>,
@@ -99,8 +109,17 @@ impl Chosen {
 
     /// The items at `time_micros` of the table that began with these groups.
     pub(super) fn contents_at(&self, founded: &BTreeSet<GroupId>, time_micros: u64) -> Contents {
-        // A child's slots follow its parent's, so the highest slot of a key is its last write.
-        let mut latest: BTreeMap<u128, (Slot, Option<Digest>)> = BTreeMap::new();
+        let writes = self.writes(founded).into_values();
+        let items = writes.filter_map(|all| all.iter().rfind(|it| it.micros <= time_micros)?.item);
+        items.fold(Contents::default(), |sum, item| Contents {
+            items: sum.items + 1,
+            digest: sum.digest + item,
+        })
+    }
+
+    /// That table's writes, in order, by the digest of their key.
+    pub(super) fn writes(&self, founded: &BTreeSet<GroupId>) -> BTreeMap<u128, Vec<PastWrite>> {
+        let mut writes = BTreeMap::<u128, Vec<PastWrite>>::new();
         let mut groups: Vec<(GroupId, u64)> = founded.iter().map(|group| (*group, 0)).collect();
         while let Some((id, mut counts_from)) = groups.pop() {
             let begins_at = counts_from;
@@ -110,10 +129,13 @@ impl Chosen {
                 let time = entry.effective_micros.unwrap_or(counts_from);
                 counts_from = entry.time_micros.map_or(counts_from, |time| time + 1);
                 times.push((entry.slot, counts_from));
-                if let Some(key) = entry.key_digest.filter(|_| time <= time_micros) {
-                    let written = (entry.slot, entry.stores.then_some(Digest(entry.digest)));
-                    let known = latest.entry(key.0).or_insert(written);
-                    *known = if written.0 > known.0 { written } else { *known };
+                if let Some(key) = entry.key_digest {
+                    let item = entry.stores.then_some(Digest(entry.digest));
+                    writes.entry(key.0).or_default().push(PastWrite {
+                        slot: entry.slot,
+                        micros: time,
+                        item,
+                    });
                 }
             }
             for (child, group) in &self.groups {
@@ -123,10 +145,8 @@ impl Chosen {
                 }
             }
         }
-        let items = latest.values().filter_map(|(_, item)| *item);
-        items.fold(Contents::default(), |sum, item| Contents {
-            items: sum.items + 1,
-            digest: sum.digest + item,
-        })
+        // A child's slots follow its parent's.
+        writes.values_mut().for_each(|all| all.sort_by_key(|it| it.slot));
+        writes
     }
 }

@@ -13,8 +13,10 @@ mod chosen;
 pub(super) mod clocks;
 pub(super) mod forks;
 mod idle;
+mod plans;
 mod restored;
 pub(super) mod restores;
+mod rollbacks;
 mod store;
 
 use std::cell::RefCell;
@@ -428,7 +430,11 @@ impl World {
                 self.start_role(pump);
             }
         }
-        if let Err(message) = self.check_restored_tables() {
+        if let Err(message) = self
+            .check_restored_tables()
+            .and_then(|()| self.check_plan_runs())
+            .and_then(|()| self.check_rollback())
+        {
             self.fail(FailureKind::Archive, message);
         }
         if let Err(message) = self.check_backups().and_then(|()| self.check_heartbeats()) {

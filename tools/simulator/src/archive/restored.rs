@@ -143,7 +143,7 @@ impl Operator {
     }
 
     /// Offers the commands to every shard, of which only the right one acts.
-    async fn split_sometimes(&self, name: &str) -> Result<()> {
+    pub(super) async fn split_sometimes(&self, name: &str) -> Result<()> {
         let host = &*self.host;
         let definition = self.cluster.definition(name).await?;
         let Some(definition) = definition.filter(|_| host.random().is_multiple_of(SPLITS_ONE_IN))

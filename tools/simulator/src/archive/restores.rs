@@ -24,14 +24,18 @@ use forebay_dynamodb::backup::{
 use forebay_net::frame;
 use forebay_services::archiver::{copy_backup, secure_backup};
 use forebay_services::backup::restore::{Occupant, Reader, Selection, When, run_restores};
+use forebay_services::backup::rollback::Rollbacks;
 use forebay_services::backup::{Catalog, Result, Source, SystemClient, of_archive};
 use forebay_services::scheduler::{Job, JobKind};
 use forebay_services::{Reply, Transport};
 use forebay_storage::store::Store;
 
 use super::chosen::Contents;
+use super::plans::Planning;
 use super::restored::RestoredTables;
+use super::rollbacks::Rolling;
 use super::{CLUSTER, SECOND, Shared};
+use crate::checks::SETUP_NANOS_MAX;
 use crate::client::TABLE;
 use crate::process::Host;
 use crate::world::World;
@@ -52,15 +56,19 @@ pub(super) enum Goal {
     AllTables,
     /// The table that was restored from the backup is [restored again](super::restored).
     Again,
+    /// A [backup plan](super::plans) runs, and its last run is restored.
+    Plan,
+    /// A table is [rolled back](super::rollbacks) again and again.
+    Rollback,
 }
 
 /// What a client has read.
 #[derive(Debug)]
-struct Restored {
-    goal: Goal,
-    time_micros: u64,
+pub(super) struct Restored {
+    pub(super) goal: Goal,
+    pub(super) time_micros: u64,
     /// By the source's name.
-    tables: BTreeMap<String, Items>,
+    pub(super) tables: BTreeMap<String, Items>,
 }
 
 /// What the operator remembers across kills, and tells the world.
@@ -69,7 +77,11 @@ pub(crate) struct Restoring {
     /// The world's time at its last look.
     pub(super) now: u64,
     starts_at: u64,
+    /// When the clients stop.
+    pub(super) ends_at: u64,
     has_transactions: bool,
+    /// The number of nodes that carry out backup plans and rollbacks.
+    planners: usize,
     /// The backup's id, and a time before its request.
     pub(super) backup: Option<(String, u64)>,
     /// The unfinished goals, with their last errors.
@@ -79,17 +91,25 @@ pub(crate) struct Restoring {
     corruption: Option<String>,
     /// Whether each group belongs to a restored table.
     groups: BTreeMap<GroupId, bool>,
+    /// The groups of all tables, by the table's id.
+    pub(super) table_groups: BTreeMap<u64, BTreeSet<GroupId>>,
     pub(super) restored: RestoredTables,
+    pub(super) planning: Planning,
+    pub(super) rolling: Rolling,
 }
 
 impl Restoring {
     pub(super) fn draw(options: &Options) -> Restoring {
+        let (goals, first_at, planners): (&[Goal], _, _) = match options.plans {
+            true => (&[Goal::Plan, Goal::Rollback], SETUP_NANOS_MAX, 1 + options.seed as usize % 2),
+            false => (&[Goal::Backup, Goal::AllTables, Goal::Again], options.nanos / 3, 0),
+        };
         Restoring {
-            starts_at: options.nanos / 3 + mixed(options.seed, 750) % (options.nanos / 3),
+            starts_at: first_at + mixed(options.seed, 750) % (options.nanos / 3),
+            ends_at: options.nanos,
+            planners,
             has_transactions: options.transactions,
-            open: [Goal::Backup, Goal::AllTables, Goal::Again]
-                .map(|goal| (goal, String::new()))
-                .into(),
+            open: goals.iter().map(|goal| (*goal, String::new())).collect(),
             ..Restoring::default()
         }
     }
@@ -113,6 +133,9 @@ impl Restoring {
             let descriptor = store.groups.list().find(|(_, it)| it.id == group);
             let item = descriptor.and_then(|(_, it)| ItemRef::validate(it.payload).ok());
             let table = item.and_then(|it| TableDescription::from_item(it).ok());
+            table
+                .iter()
+                .for_each(|it| _ = self.table_groups.entry(it.id.0).or_default().insert(group));
             let Some(table) = table.filter(|it| it.name.starts_with(PREFIX)) else { return false };
             let known = self.restored.tables.entry(table.id.0);
             known.or_insert((table.name, BTreeSet::new())).1.insert(group);
@@ -123,7 +146,7 @@ impl Restoring {
 
 pub(super) struct Operator {
     pub(super) host: Rc<Host<Shared>>,
-    archive: Archive,
+    pub(super) archive: Archive,
     pub(super) cluster: SystemClient,
     pub(super) state: Rc<RefCell<Restoring>>,
 }
@@ -145,6 +168,21 @@ pub(super) fn tasks(
         tasks.push(Box::pin(operator().repeat(Goal::Backup, Operator::back_up)));
         tasks.push(Box::pin(operator().repeat(Goal::AllTables, Operator::restore_all)));
         tasks.push(Box::pin(operator().repeat(Goal::Again, Operator::restore_again)));
+    }
+    if host.node < state.borrow().planners {
+        let service = Rc::new(Rollbacks::new(operator().catalog()));
+        let coordinator = Rc::clone(&service);
+        tasks.push(Box::pin(async move { coordinator.run().await }));
+        tasks.push(Box::pin(operator().run_planner()));
+        if host.node == 0 {
+            tasks.push(Box::pin(operator().repeat(Goal::Plan, Operator::follow_plan)));
+            tasks.push(Box::pin(
+                operator().repeat(Goal::Rollback, async move |it: &Operator| {
+                    it.roll_back(&service).await
+                }),
+            ));
+            tasks.push(Box::pin(operator().write_beside_rollbacks()));
+        }
     }
     tasks
 }
@@ -179,7 +217,7 @@ impl Operator {
         std::future::pending().await
     }
 
-    async fn read(&self, source: &Source) -> Result<Reader> {
+    pub(super) async fn read(&self, source: &Source) -> Result<Reader> {
         Reader::prepare(|feeder| feeder.run(self.archive.clone(), source.clone(), |_| {})).await
     }
 
@@ -273,14 +311,14 @@ impl Operator {
         Ok(())
     }
 
-    fn report(&self, restored: Restored) {
+    pub(super) fn report(&self, restored: Restored) {
         let mut state = self.state.borrow_mut();
         state.open.remove(&restored.goal);
         state.unchecked.push(restored);
     }
 
     /// Reads a table with plain Scans, each offered to random shards until one serves it.
-    async fn scan(&self, name: &str) -> Result<Items> {
+    pub(super) async fn scan(&self, name: &str) -> Result<Items> {
         let table = self.cluster.definition(name).await?.expect("it was restored").record;
         let (mut items, mut hash_first, mut after) = (Items::new(), 0, None::<Vec<u8>>);
         loop {
@@ -347,7 +385,7 @@ impl World {
         }
         for Restored { goal, time_micros, tables } in unchecked {
             let main = &tables[TABLE];
-            if goal == Goal::AllTables {
+            if goal != Goal::Backup {
                 let all = tables.values().flatten().map(|(key, item)| (&key[..], &item[..]));
                 transactions::check_restored_together(all)
                     .map_err(|problem| format!("the restore of all tables gives {problem}"))?;

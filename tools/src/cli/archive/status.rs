@@ -195,6 +195,7 @@ async fn pins(source: &Source, tables: &[Table]) -> Result<Vec<Pin>, Failure> {
             table: name(pin.table),
             job: match pin.owner {
                 Owner::Restore(table) => format!("the restore to table {}", name(table)),
+                Owner::Rollback(_) => "a rollback".to_owned(),
                 Owner::Backup(id) => format!("backup {id}"),
                 Owner::Export(id) | Owner::Import(id) => format!("transfer {id}"),
                 Owner::Verification(_) | Owner::Expiry(_) | Owner::Command(_) => {

@@ -1,4 +1,4 @@
-//! `backup` and `restore`.
+//! `backup`, `restore` and `rollback`.
 //!
 //! `backup` sends the same calls as the DynamoDB API, so the nodes do the work and the command needs no access to the
 //! archive. With `--archive` it serves the calls itself. `restore` finds its source in the archive, and leaves a
@@ -6,8 +6,10 @@
 
 mod access_keys;
 pub(crate) mod moment;
+mod plans;
 pub(crate) mod restore;
 mod restore_all;
+pub(crate) mod rollback;
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +17,7 @@ use forebay_core::item::ItemRef;
 use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::{TableRecord, validate_table_name};
-use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupInfo};
+use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupInfo, BackupReply};
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::archive::{access, block_on};
@@ -33,13 +35,15 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const WAITING_LINE_INTERVAL: Duration = Duration::from_secs(15);
 
 const EXAMPLES: &str = "Examples:
+  forebay backup plan put daily --tables '*' --every 1d --keep 30d
+  forebay backup runs
   forebay backup create orders monday
   forebay backup list
   forebay backup list --archive s3://bucket/prefix    without a cluster
   forebay backup delete orders monday --yes
   forebay restore orders --backup monday --to orders-2";
 
-/// Create, list and delete backups, which the archive keeps until they are deleted
+/// Schedule, create, list and delete backups
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -72,12 +76,30 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a backup
+    /// Have the cluster back up tables by itself, on a schedule
+    #[command(subcommand)]
+    Plan(plans::Command),
+    /// List the runs of backup plans, oldest first
+    Runs {
+        /// Only this plan's
+        plan: Option<String>,
+        #[command(flatten)]
+        archive: ArchiveArgs,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete a backup, or a run of a backup plan
     Delete {
         /// The table that was backed up
-        table: String,
+        #[arg(required_unless_present = "run")]
+        table: Option<String>,
         /// The backup's name or id
-        backup: String,
+        #[arg(required_unless_present = "run")]
+        backup: Option<String>,
+        /// Delete this run instead, and the backups that no other run needs
+        #[arg(long, value_name = "ID", conflicts_with = "table")]
+        run: Option<String>,
         /// Confirm the deletion
         #[arg(long)]
         yes: bool,
@@ -113,7 +135,11 @@ impl Server {
     }
 
     async fn call(&self, table: &str, action: BackupAction) -> Result<Vec<BackupInfo>, Failure> {
-        let call = BackupCall::new(table, action);
+        Ok(self.reply(table, action).await?.backups)
+    }
+
+    async fn reply(&self, table: &str, action: BackupAction) -> Result<BackupReply, Failure> {
+        let call = BackupCall::of_operator(table, action);
         let reply = match self {
             Server::Here(catalog) => catalog.serve(call).await,
             Server::Nodes(cluster) => {
@@ -128,7 +154,7 @@ impl Server {
                 }
             }
         };
-        Ok(reply?.backups)
+        Ok(reply?)
     }
 
     async fn call_for_one(&self, table: &str, action: BackupAction) -> Result<BackupInfo, Failure> {
@@ -198,15 +224,29 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                 }
                 if *json { print_json(&backups) } else { print(&backups) }
             }
-            Command::Delete { table, backup, yes: false, .. } => {
-                let message = format!(
-                    "this would delete backup {backup} of table {table}: add --yes to confirm"
-                );
-                Err(Failure::new(Exit::NotAgreed, message))
+            Command::Plan(command) => plans::run(command, connection).await,
+            Command::Runs { plan, archive, json } => {
+                plans::list_runs(
+                    &Server::new(connection, Some(archive)).await?,
+                    plan.as_deref(),
+                    *json,
+                )
+                .await
             }
-            Command::Delete { table, backup, archive, .. } => {
-                let server = Server::new(connection, Some(archive)).await?;
-                server.call(table, BackupAction::Delete(backup.clone())).await.map(drop)
+            Command::Delete { table, backup, run, yes, archive } => {
+                let (table, backup) =
+                    (table.clone().unwrap_or_default(), backup.clone().unwrap_or_default());
+                let (what, action) = match run {
+                    Some(run) => (format!("run {run}"), BackupAction::DeleteRun(run.clone())),
+                    None => {
+                        (format!("backup {backup} of table {table}"), BackupAction::Delete(backup))
+                    }
+                };
+                if !yes {
+                    let message = format!("this would delete {what}: add --yes to confirm");
+                    return Err(Failure::new(Exit::NotAgreed, message));
+                }
+                Server::new(connection, Some(archive)).await?.call(&table, action).await.map(drop)
             }
         }
     })

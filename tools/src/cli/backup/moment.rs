@@ -24,7 +24,7 @@ const UNIX_SECONDS_MAX: u64 = 1 << 33;
 
 /// A time as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Time {
+pub(super) enum Time {
     UnixMillis(u64),
     Ago(Duration),
     /// The last time that the archive has.
@@ -34,7 +34,7 @@ enum Time {
 const NOW: Time = Time::Ago(Duration::ZERO);
 
 impl Time {
-    fn parse(text: &str) -> Result<Time, String> {
+    pub(super) fn parse(text: &str) -> Result<Time, String> {
         let text = text.trim();
         let seconds = text.strip_prefix('@').unwrap_or(text).parse::<f64>().ok();
         let time = if text == "now" {
@@ -58,7 +58,7 @@ impl Time {
     }
 
     /// None for the latest time, which only the archive knows.
-    fn unix_millis(self) -> Option<u64> {
+    pub(super) fn unix_millis(self) -> Option<u64> {
         match self {
             Time::UnixMillis(millis) => Some(millis),
             Time::Ago(ago) => Some(unix_millis_before(ago)),
@@ -97,6 +97,9 @@ pub(crate) struct Moment {
     /// The table as a backup has it
     #[arg(long, value_name = "NAME_OR_ID", conflicts_with_all = ["time", "table_id"])]
     backup: Option<String>,
+    /// The table as a run of a backup plan has it: the run's id, or the plan's name for its last complete run
+    #[arg(long, value_name = "ID_OR_PLAN", conflicts_with_all = ["time", "backup", "table_id"])]
+    pub(super) run: Option<String>,
     /// Selects one of several archived tables of the same name
     #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     table_id: Option<u64>,
@@ -111,8 +114,9 @@ pub(crate) struct Moment {
 
 impl Moment {
     pub(crate) fn is_given(&self) -> bool {
-        let Moment { time, backup, table_id, cluster_id, history, archive } = self;
+        let Moment { time, backup, run, table_id, cluster_id, history, archive } = self;
         time.is_some()
+            || run.is_some()
             || backup.is_some()
             || table_id.is_some()
             || cluster_id.is_some()
@@ -123,6 +127,7 @@ impl Moment {
     /// Names the time or the backup as the options give it. It is empty for the present.
     pub(crate) fn selection(&self) -> String {
         match (self.time, &self.backup) {
+            _ if let Some(run) = &self.run => format!("run {run}"),
             (_, Some(backup)) => format!("backup {backup}"),
             (None | Some(NOW), _) => String::new(),
             (Some(Time::UnixMillis(millis)), _) => format!("{millis} ms"),
@@ -134,6 +139,7 @@ impl Moment {
     /// The time, unless it is the present, and the backup. None if other options select the state.
     pub(crate) fn of_own_cluster(&self) -> Option<(Option<u64>, Option<String>)> {
         let is_own = self.table_id.is_none()
+            && self.run.is_none()
             && self.time != Some(Time::Latest)
             && self.cluster_id.is_none()
             && self.history.choice().is_none()
@@ -198,13 +204,15 @@ impl Moment {
         table: &str,
     ) -> Result<Found, Failure> {
         let patience = CATCH_UP + 2 * Duration::from_millis(access.settings.interval_millis);
-        let is_default = self.backup.is_none() && self.history.choice().is_none();
+        let is_default =
+            self.backup.is_none() && self.run.is_none() && self.history.choice().is_none();
         if self.time.map_or(is_default, |time| time == NOW)
             && let Some(live) = self.live(catalog, table).await?
         {
             return find_present(catalog, live, patience).await;
         }
         let point = match (&self.backup, self.time.and_then(Time::unix_millis)) {
+            _ if let Some(run) = &self.run => RestorePoint::Run(run.clone()),
             (Some(backup), _) => RestorePoint::Backup(backup.clone()),
             (None, Some(millis)) => RestorePoint::UnixMillis(millis),
             (None, None) => RestorePoint::Latest,
@@ -255,9 +263,10 @@ impl Moment {
         table: &str,
         source: &Source,
     ) -> Result<bool, Failure> {
-        let backup = match &self.backup {
-            Some(backup) => Some(catalog.backup(table, backup).await?.id),
-            None => None,
+        let backup = match (&self.backup, &self.run) {
+            (Some(backup), _) => Some(catalog.backup(table, backup).await?.id),
+            (None, Some(run)) => Some(catalog.backup_in_run(table, run).await?.id),
+            (None, None) => None,
         };
         let is_same_state = match self.time {
             Some(Time::UnixMillis(millis)) => millis == source.time_micros / 1000,

@@ -24,6 +24,7 @@ const EXAMPLES: &str = "Examples:
   forebay restore orders --to orders-2 --backup monday
   forebay restore orders --to orders --archive s3://bucket/prefix    from another cluster
   forebay restore --all --archive s3://bucket/prefix       every table of a lost cluster, at one time
+  forebay restore --all --run daily --prefix old-          every table of a backup plan's last run
 
 The new table is closed to clients until it is complete and verified. To resume a killed restore, repeat the command.";
 
@@ -37,12 +38,15 @@ pub(crate) struct Args {
     /// The new table's name
     #[arg(long, value_name = "NEW", required_unless_present = "all", value_parser = |name: &str| validate_table_name(name).map(|()| name.to_owned()))]
     to: Option<String>,
-    /// Restore every table of a lost cluster under its own name, all to one time
+    /// Restore every table of a lost cluster, or with --run of that run, under its own name and to one time
     #[arg(long, conflicts_with_all = ["table", "to", "backup", "table_id"])]
     all: bool,
     /// With --all, leave this table out; may be repeated
     #[arg(long, value_name = "TABLE", conflicts_with = "table")]
     skip: Vec<String>,
+    /// With --all and --run, put this before each table's name, and restore no access keys
+    #[arg(long, value_name = "TEXT", requires = "run", conflicts_with = "table")]
+    prefix: Option<String>,
     /// With --all, leave out the access keys and the rights of certificates
     #[arg(long, conflicts_with = "table")]
     skip_keys: bool,
@@ -56,14 +60,21 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(
-    Args { table, to, skip, skip_keys, here, moment, connection, .. }: &Args,
+    Args { table, to, skip, prefix, skip_keys, here, moment, connection, .. }: &Args,
 ) -> Result<(), Failure> {
     // After a recovery, the archive can hold two conflicting histories, and the operator picks one with `--history`.
     // The nodes do not know that choice, so this process must then run the restore itself.
     let here = &(*here || moment.history.choice().is_some());
     match table.as_ref().zip(to.as_ref()) {
         Some((table, to)) => block_on(restore(table, to, *here, moment, connection)),
-        None => block_on(super::restore_all::run(skip, *skip_keys, *here, moment, connection)),
+        None => block_on(super::restore_all::run(
+            skip,
+            prefix.as_deref().unwrap_or_default(),
+            *skip_keys,
+            *here,
+            moment,
+            connection,
+        )),
     }
 }
 

@@ -1,9 +1,10 @@
-//! `restore --all`: brings back every table of a lost cluster at one time.
+//! `restore --all`: brings back every table of a lost cluster, or of a backup plan's run, at one time.
 
 use std::cell::{Cell, RefCell};
 
 use forebay_archive::{Archive, ClusterId};
 use forebay_core::plural::counted;
+use forebay_core::table::validate_table_name;
 use forebay_dynamodb::backup::BackupFault;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
@@ -26,27 +27,48 @@ const NAMES_SHOWN: usize = 3;
 
 pub(super) async fn run(
     skipped: &[String],
+    prefix: &str,
     skips_keys: bool,
     is_here: bool,
     moment: &Moment,
     connection: &Connection,
 ) -> Result<(), Failure> {
     let target = connection.connect_as_operator().await?;
-    let (access, Catalog { archive, .. }) = moment.open(connection).await?;
-    let cluster = lost_cluster(&archive, &target, moment.cluster_id).await?;
-    let selection = Selection {
-        cluster,
-        when: moment.when(),
-        skipped: skipped.to_vec(),
-        prefix: String::new(),
+    let (access, catalog) = moment.open(connection).await?;
+    let (archive, own) = (catalog.archive.clone(), target.archive_state().await?.archive);
+    let (cluster, plan) = match &moment.run {
+        Some(wanted) => {
+            let run = catalog.run(wanted).await?;
+            console::note(&format!(
+                "using run {} of the backup plan {}",
+                run.summary.id, run.summary.plan
+            ));
+            (run.summary.cluster, catalog.plan_restore(&run, &target, prefix, skipped).await?)
+        }
+        None => {
+            let cluster = lost_cluster(&archive, &target, moment.cluster_id).await?;
+            let selection = Selection {
+                cluster,
+                when: moment.when(),
+                skipped: skipped.to_vec(),
+                prefix: String::new(),
+            };
+            let mut progress = None;
+            let show = move |done, total| {
+                progress
+                    .get_or_insert_with(|| Progress::new("reading the tables' times", total))
+                    .update(done, 0);
+            };
+            (cluster, selection.plan(&archive, &target, show).await?)
+        }
     };
-    let mut progress = None;
-    let show = move |done, total| {
-        progress
-            .get_or_insert_with(|| Progress::new("reading the tables' times", total))
-            .update(done, 0);
-    };
-    let plan = selection.plan(&archive, &target, show).await?;
+    for Planned { name, .. } in &plan.tables {
+        validate_table_name(name)
+            .map_err(|why| Failure::new(Exit::Usage, format!("{name}: {why}")))?;
+    }
+    // A cluster that restores its own run still has its keys, or has revoked them.
+    let is_own = catalog.own.is_some() || own.is_some_and(|it| it.cluster_id == cluster.0);
+    let skips_keys = skips_keys || !prefix.is_empty() || moment.run.is_some() && is_own;
     let keys = if skips_keys {
         Ok(None)
     } else {
@@ -72,9 +94,12 @@ pub(super) async fn run(
         counted(plan.tables.len(), "table"),
         time(plan.time_micros)
     );
+    let advice =
+        if prefix.is_empty() { "; keep applications stopped until all are complete" } else { "" };
     let verb = if plan.is_resumed { "resuming the restore of" } else { "restoring" };
-    console::note(&format!("{verb} {what}; keep applications stopped until all are complete"));
-    for Planned { name, found, .. } in &plan.tables {
+    console::note(&format!("{verb} {what}{advice}"));
+    // Marks prove a run's time, whatever the clocks showed.
+    for Planned { name, found, .. } in plan.tables.iter().filter(|_| moment.run.is_none()) {
         if plan.ahead_micros == Some(found.source.time_micros) {
             console::note(&format!(
                 "table {name} gets the time {} instead, because a wrong clock has put its timestamps ahead",
@@ -133,7 +158,9 @@ pub(super) async fn run(
     for caveat in &plan.caveats {
         console::note(&format!("transactions across tables may be incomplete: {caveat}"));
     }
-    if plan.caveats.is_empty() {
+    if plan.caveats.is_empty() && moment.run.is_some() {
+        console::note("every transaction between these tables is whole or absent");
+    } else if plan.caveats.is_empty() {
         console::note(
             "no table is missing for that time, and every transaction is whole or absent",
         );
@@ -146,6 +173,9 @@ pub(super) async fn run(
             "access keys are not archived without a cluster key: create them again with `forebay admin keys create`, \
              and likewise any policies and roles",
         ),
+    }
+    if moment.run.is_some() {
+        return Ok(());
     }
     let backups = Server::Here(Box::new(Catalog { archive, own: None, only: Some(cluster) }))
         .list("")

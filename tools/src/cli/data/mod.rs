@@ -596,6 +596,21 @@ pub(crate) fn cut_at(table: &TableDescription, words: &[String]) -> Result<Separ
     Separator::behind_key(encoded.as_key()).ok_or_else(|| usage(longest.to_owned()))
 }
 
+/// A partition key's value, as an encoded key has it.
+pub(crate) fn partition_key_of(
+    table: &forebay_core::table::TableRecord,
+    word: &str,
+) -> Result<Vec<u8>, Failure> {
+    let usage = |words: String| Failure::new(Exit::Usage, format!("--key {word}: {words}"));
+    let schema = KeySchema { partition: table.schema.partition.clone(), sort: None };
+    let key = key_in(&table.name, &schema, &[word.to_owned()])?.to_bytes();
+    let (key, mut encoded) = (key.map_err(|error| usage(error.to_string()))?, KeyBuf::new());
+    schema
+        .extract_from_key(&table.hash_seed, ItemRef::trusted(&key), &mut encoded)
+        .map_err(|error| usage(error.to_string()))?;
+    Ok(encoded.as_key().partition_key().to_vec())
+}
+
 fn value_of(attribute: &KeyAttribute, word: &str) -> Result<Value, Failure> {
     let value = match attribute.key_type {
         KeyType::S => Ok(Value::S(word.to_owned())),

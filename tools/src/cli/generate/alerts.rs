@@ -344,6 +344,12 @@ const ALERTS: &[Alert] = &[
         "has a table whose verification or snapshot in the archive has been due for a day. See `forebay jobs`.",
     ),
     soon(
+        "ForebayBackupFailing",
+        "1m",
+        "forebay_archive_backup_problems > 0",
+        "has a backup plan whose run is missed or failing, or a backup that has failed. `forebay jobs` shows why.",
+    ),
+    soon(
         "ForebayArchivePinned",
         "5m",
         "forebay_archive_pin_age_seconds > 172800",

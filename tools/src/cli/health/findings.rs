@@ -17,7 +17,7 @@ const STARTING_SECONDS: f64 = 60.0;
 /// Lines of the partitions without a quorum, with their summary.
 const QUORUM_LINES_MAX: usize = 4;
 /// The alerts whose cause `/status`, `jobs` or `admin moves` gives in more detail.
-const DETAILED_ELSEWHERE: [&str; 16] = [
+const DETAILED_ELSEWHERE: [&str; 17] = [
     "ForebayNotServing",
     "ForebayNoLeader",
     "ForebayDiskFull",
@@ -32,6 +32,7 @@ const DETAILED_ELSEWHERE: [&str; 16] = [
     "ForebayUnreachableByRouters",
     "ForebayNoCluster",
     "ForebayJobStalled",
+    "ForebayBackupFailing",
     "ForebayServiceRestarted",
     "ForebayClockWrong",
 ];

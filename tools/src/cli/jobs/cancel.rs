@@ -1,10 +1,13 @@
 //! `jobs cancel`: ends a job by deleting what it was making. The nodes then release its pins and temporary objects.
 
 use forebay_dynamodb::backup::BackupAction;
+use forebay_dynamodb::rollback::RollbackAction;
 use forebay_dynamodb::transfer::{Direction, TransferAction};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
+use forebay_services::backup::time;
 
+use crate::cli::backup::rollback;
 use crate::cli::connection::Connection;
 use crate::cli::data::failed;
 use crate::cli::transfer::on_nodes::Calls;
@@ -13,13 +16,13 @@ const EXAMPLES: &str = "Examples:
   forebay jobs cancel orders-2 restore --yes                        deletes the unfinished table
   forebay jobs cancel orders export 01772375400000-0123abcd --yes   deletes the export's files";
 
-/// End a backup, restore, export or import, and delete what it has made
+/// End a backup, restore, export or import, and delete what it has made; or end a rollback
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     /// The job's table, as `forebay jobs` shows it
     table: String,
-    /// backup, restore, export or import
+    /// backup, restore, rollback, export or import
     job: String,
     /// The id of the backup or export, if the table has several unfinished ones
     target: Option<String>,
@@ -32,6 +35,8 @@ pub(super) async fn run(args: &Args, connection: &Connection) -> Result<(), Fail
     let (calls, table) = (Calls::connect(connection, &args.table).await?, &args.table);
     let advice = match &*args.job {
         "backup" => return cancel_backup(args, &calls).await,
+        "rollback" => return cancel_rollback(args, &calls).await,
+        "plan" => "; `forebay backup plan delete` ends a plan".to_owned(),
         "export" => return cancel_export(args, &calls).await,
         "restore" | "import" => return cancel_load(args, connection, &calls).await,
         "backfill" => "; to end a backfill, delete its index".to_owned(),
@@ -43,7 +48,7 @@ pub(super) async fn run(args: &Args, connection: &Connection) -> Result<(), Fail
     };
     Err(Failure::new(
         Exit::Usage,
-        format!("only a backup, restore, export or import can be cancelled{advice}"),
+        format!("only a backup, restore, rollback, export or import can be cancelled{advice}"),
     ))
 }
 
@@ -93,6 +98,30 @@ async fn cancel_backup(args: &Args, calls: &Calls<'_>) -> Result<(), Failure> {
     let id = args.choose(ids, "the backup, which may be restorable already")?;
     calls.call(BackupAction::Delete(id.clone())).await?;
     console::note(&format!("deleted backup {id}"));
+    Ok(())
+}
+
+async fn cancel_rollback(args: &Args, calls: &Calls<'_>) -> Result<(), Failure> {
+    let id = rollback::call(calls, RollbackAction::Describe(args.target.clone())).await?.id;
+    if !args.yes {
+        let message = format!(
+            "this would end the rollback of {}, and leave it partly done: add --yes to confirm",
+            args.table
+        );
+        return Err(Failure::new(Exit::NotAgreed, message));
+    }
+    let ended = rollback::call(calls, RollbackAction::Cancel(id)).await?;
+    if ended.outcome.is_some_and(|it| it.is_ok()) {
+        return Err(Failure::new(
+            Exit::Usage,
+            format!("rollback {} is complete already", ended.id),
+        ));
+    }
+    let mark = time(ended.mark_micros);
+    console::note(&format!(
+        "rollback {} has ended; a rollback to --time {mark} undoes its writes",
+        ended.id
+    ));
     Ok(())
 }
 

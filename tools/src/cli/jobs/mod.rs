@@ -18,7 +18,8 @@ const EXAMPLES: &str = "Examples:
   forebay jobs --node 10.0.0.1:4700 --json | jq '.jobs[] | select(.stalled_seconds > 60)'
   forebay jobs cancel orders export --yes
 
-Jobs are backfills, TTL sweeps, purges, copies, verifications, backups, restores, exports and imports. A job is
+Jobs are backfills, TTL sweeps, purges, copies, verifications, backups, restores, rollbacks, exports and imports.
+A job is
 listed until it is complete.";
 
 /// Show the background jobs, with their progress and time left

@@ -43,6 +43,11 @@ impl Totals {
         sum.pinned_restores += stats.pinned_restores;
         sum.restored_tables += stats.restored_tables;
         sum.restores_of_restored += stats.restores_of_restored;
+        sum.plan_runs += stats.plan_runs;
+        sum.reused_backups += stats.reused_backups;
+        sum.expired_runs += stats.expired_runs;
+        sum.rollbacks += stats.rollbacks;
+        sum.items_left_alone += stats.items_left_alone;
         sum.unlogged_bases_begun += stats.unlogged_bases_begun;
         sum.unlogged_bases += stats.unlogged_bases;
         sum.archive_gaps += stats.archive_gaps;
@@ -237,6 +242,16 @@ pub(super) fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.restores_of_restored,
             stats.unlogged_bases,
             stats.unlogged_bases_begun
+        ));
+    }
+    if stats.plan_runs > 0 {
+        console::print(&format!(
+            "plans     {} runs checked, {} backups reused, {} runs expired; {} rollbacks checked, {} items left alone\n",
+            stats.plan_runs,
+            stats.reused_backups,
+            stats.expired_runs,
+            stats.rollbacks,
+            stats.items_left_alone
         ));
     }
     if stats.idle_periods > 0 {

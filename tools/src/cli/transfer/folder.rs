@@ -171,7 +171,11 @@ impl Folder {
 
     /// The data files with their item counts, after a check that the export is complete and intact.
     pub(crate) fn data_files(&self) -> Result<Vec<(PathBuf, u64)>, Failure> {
-        let expected = self.summary()?.item_count;
+        let summary = self.summary()?;
+        // The incremental exports of a prefix share one folder, beside their own.
+        let is_shared = summary.is_incremental() && !self.path.join(DATA).is_dir();
+        let (expected, data) =
+            (summary.item_count, self.path.join(if is_shared { "../data" } else { DATA }));
         for manifest in [SUMMARY, FILES].map(|name| self.path.join(name)) {
             // Earlier releases wrote no checksums of manifests.
             match fs::read_to_string(manifest.with_extension("md5")) {
@@ -188,7 +192,7 @@ impl Folder {
                 corrupt(format!(", line {number}: {}", without_position(error)))
             })?;
             let name = Path::new(&file.key).file_name().unwrap_or_default();
-            let path = self.path.join(DATA).join(name);
+            let path = data.join(name);
             verify(&path, &file.md5_checksum)?;
             files.push((path, file.item_count));
         }

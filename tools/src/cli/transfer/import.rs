@@ -17,9 +17,10 @@ use forebay_server::exit::{Exit, Failure};
 use tokio::runtime::Runtime;
 
 use super::definition::Definition;
+use super::folder::Folder;
 use super::source::Source;
 use super::store::{Checkpoint, store};
-use super::{capacity, csv, key_attributes, on_nodes, settings, with_suffix};
+use super::{capacity, csv, increment, key_attributes, on_nodes, settings, with_suffix};
 use crate::cli::connection::Connection;
 use crate::cli::data::{attribute, failed, runtime, show};
 
@@ -35,7 +36,9 @@ Workbench model. A CSV header must name the table's key; columns are text unless
 gives a type. The format, Amazon Ion, gzip, zstd and the separator are detected.
 
 A local input is checked first: an invalid or ambiguous line is reported, and nothing is stored. An imported item
-replaces the item with its key; other items stay. To resume a killed import, repeat the command.";
+replaces the item with its key; other items stay.
+An incremental export's folder is applied to an existing table: its changes store and delete items.
+To resume a killed import, repeat the command.";
 
 /// Long, because a timeout leaves it unknown whose table exists, and such a table is never deleted.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -92,6 +95,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         ));
     }
     let nothing_stored = |failure| with_outcome(failure, "nothing was stored");
+    if args.from.is_dir() {
+        let folder = Folder::find(&args.from).map_err(nothing_stored)?;
+        if folder.summary().map_err(nothing_stored)?.is_incremental() {
+            return increment::apply(&folder, &args.table, &args.connection);
+        }
+    }
     let source = Source::open(&args.from, &args.table, args.encoding, &args.csv);
     let source = source.map_err(nothing_stored)?;
     if !source.is_csv() && args.csv != csv::ReadOptions::default() {
@@ -209,7 +218,7 @@ fn restore_settings(
     Ok(())
 }
 
-fn with_outcome(failure: Failure, outcome: &str) -> Failure {
+pub(super) fn with_outcome(failure: Failure, outcome: &str) -> Failure {
     Failure::new(failure.exit, format!("{}; {outcome}", failure.message))
 }
 

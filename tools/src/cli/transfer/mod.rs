@@ -14,6 +14,7 @@
 //! | `output` | passes an export's items to a folder or a file, and records its checkpoints |
 //! | `file`, `stream` | an export as one file; that file's bytes |
 //! | `source` | what is imported; the check that precedes the first write |
+//! | `increment` | applies an incremental export to an existing table |
 //! | `spool` | the checked items, encoded, until they are stored |
 //! | `store` | sorted writes, and the record from which a killed import resumes |
 //! | `duplicates` | finds repeated keys in bounded memory |
@@ -31,6 +32,7 @@ mod export;
 mod file;
 mod folder;
 mod import;
+mod increment;
 mod input;
 mod json;
 pub(super) mod on_nodes;

@@ -48,7 +48,7 @@ impl Calls<'_> {
     }
 
     pub(crate) async fn call(&self, action: BackupAction) -> Result<BackupReply, Failure> {
-        let call = Box::new(BackupCall::new(self.table, action));
+        let call = Box::new(BackupCall::of_operator(self.table, action));
         match ask_leader(&self.cluster, &AdminCommand::Backup(call)).await? {
             AdminAnswer::Backup(result) => Ok(result?),
             _ => Err(unexpected()),
@@ -263,6 +263,10 @@ fn complete(request: &mut TransferRequest, place: Place) -> Result<Option<Defini
             let summary: Summary =
                 serde_json::from_str(&summary).map_err(|it| invalid(SUMMARY, it.to_string()))?;
             summary.check_importable().map_err(|why| invalid("", why.to_owned()))?;
+            if summary.is_incremental() {
+                let why = "it is an incremental export: download it with the folder data beside it, and import that copy";
+                return Err(invalid("", why.to_owned()));
+            }
             let described = table.map(|it| serde_json::from_str::<Described>(&it)).transpose();
             let described = described.map_err(|it| invalid(TABLE, it.to_string()))?;
             (request.prefix, request.exported_items) =

@@ -3,8 +3,6 @@
 //! The settings follow the items. So the stream does not repeat the import, and an item that is older than an index
 //! and has another type in its key is stored again.
 
-use forebay_core::changes::TTL_AGE_SECONDS_MAX;
-use forebay_core::item::{ItemRef, Number, ValueRef};
 use forebay_core::plural::counted;
 use forebay_core::table::{Features, KeySchema, TableSettings};
 use forebay_net::client::Table;
@@ -34,13 +32,6 @@ pub(super) fn names(settings: &TableSettings) -> Vec<String> {
     ];
     names.extend(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name.to_owned()));
     names
-}
-
-/// Whether a TTL on this attribute would delete the item now.
-pub(super) fn has_expired(item: ItemRef<'_>, attribute: &str, now_seconds: u64) -> bool {
-    let Some(ValueRef::N(expiry)) = item.get(attribute) else { return false };
-    (Number::from(now_seconds.saturating_sub(TTL_AGE_SECONDS_MAX))..=Number::from(now_seconds))
-        .contains(&expiry.to_number())
 }
 
 /// Omits the indexes that do not fit the new table's key, and a TTL that would delete imported items. Also

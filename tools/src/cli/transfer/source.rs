@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use encoding_rs::Encoding;
+use forebay_core::changes::has_expired;
 use forebay_core::derived::index::check_item;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
@@ -20,7 +21,7 @@ use super::duplicates::{Keys, Position};
 use super::folder::Folder;
 use super::input::Input;
 use super::spool::Spool;
-use super::{Sink, csv, json, settings};
+use super::{Sink, csv, json};
 use crate::cli::data::{check_key, of_file};
 use crate::cli::progress::Progress;
 
@@ -87,6 +88,13 @@ impl Source {
     }
 
     pub(super) fn of_folder(folder: Folder, table: String) -> Result<Source, Failure> {
+        if folder.summary()?.is_incremental() {
+            let message = format!(
+                "{} is an incremental export, which only `forebay import` applies",
+                folder.path().display()
+            );
+            return Err(Failure::new(Exit::Usage, message));
+        }
         let (paths, counts): (Vec<PathBuf>, _) = folder.data_files()?.into_iter().unzip();
         let files = paths.into_iter().map(Input::new).collect();
         Ok(Source { table, format: Format::Folder(folder, counts), files, copy: None })
@@ -153,9 +161,8 @@ impl Source {
                 check_item(&index.name, &index.schema, item)
                     .map_err(|(_, why)| self.files[file].invalid(position.line, why))?;
             }
-            expired += u64::from(
-                ttl_attribute.is_some_and(|it| settings::has_expired(item, it, unix_seconds())),
-            );
+            expired +=
+                u64::from(ttl_attribute.is_some_and(|it| has_expired(item, it, unix_seconds())));
             if position.item.is_multiple_of(PROGRESS_ITEMS) {
                 progress.update(starts[file] + self.files[file].read_bytes(), position.item);
             }
@@ -222,7 +229,7 @@ impl Source {
     }
 }
 
-fn is_ion(input: &Input) -> Result<bool, Failure> {
+pub(super) fn is_ion(input: &Input) -> Result<bool, Failure> {
     let mut start = String::new();
     Ok(input.open()?.read(&mut start, |_| 1)? && ion::is_ion(&start))
 }

@@ -23,7 +23,7 @@ use crate::cli::data::transient::is_transient;
 use crate::cli::progress::Progress;
 
 pub(super) const BATCH_ITEMS_MAX: usize = 1000;
-const BATCH_BYTES_MAX: usize = 4 << 20;
+pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Whether it deletes, and the encoded key or item.
 type Write = (bool, Vec<u8>);

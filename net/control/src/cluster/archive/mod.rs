@@ -4,6 +4,7 @@
 //! that the cluster does not know, a copy of the cluster is using the same folder. That situation is called a *fork*.
 
 mod holds;
+mod plans;
 pub(crate) mod protocol;
 pub(super) mod restores;
 pub(super) mod retired;
@@ -17,8 +18,8 @@ use forebay_core::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::archive::protocol::{
-    ArchiveSettings, ArchiveState, ArchiverReport, Board, Claim, ClusterArchive, DefinitionsPage,
-    Generation,
+    ArchiveSettings, ArchiveState, ArchiverReport, BackupPlan, Board, Claim, ClusterArchive,
+    DefinitionsPage, Generation,
 };
 use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
 use crate::cluster::{Catalog, ClusterSettings, Context, SystemState, system_key};
@@ -62,6 +63,8 @@ pub struct Archiving {
     settings: ClusterSettings,
     pub(super) archived: Archived,
     pub(super) holds: holds::Holds,
+    /// The backup plans, by name.
+    pub(super) plans: Vec<BackupPlan>,
     /// The shared task queue through which the nodes' archivers offer tasks to each other, and take them.
     pub board: Board,
     /// Each archiver's last report and its time of arrival, by node id.
@@ -343,6 +346,7 @@ impl SystemState {
             shares_tasks: true,
             keeps_holds: true,
             catalogs_backups: true,
+            has_plans: !self.archiving.plans.is_empty(),
             ..ArchiveState::default()
         }
     }

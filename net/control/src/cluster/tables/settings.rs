@@ -65,6 +65,13 @@ impl SystemState {
         enforced: Option<Capacity>,
         now_micros: u64,
     ) -> Result<bool, NotStored> {
+        if let Some(table) = self
+            .catalog
+            .get(id)
+            .filter(|it| settings.archive_disabled && !it.settings.archive_disabled)
+        {
+            self.archiving.check_excludable(&table.record.name).map_err(NotStored::Invalid)?;
+        }
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {

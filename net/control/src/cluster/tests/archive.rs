@@ -306,6 +306,39 @@ fn full_disks_do_not_drop_a_deleted_table_that_a_backup_still_needs() {
     }
 }
 
+#[test]
+fn a_backup_plan_keeps_its_tables_in_the_archive_under_any_leader() {
+    use forebay_core::archive::{BackupPlan, PlanCommand};
+
+    let (mut world, table) = excluded();
+    let (name, tables) = ("daily".to_owned(), vec!["ta*".to_owned()]);
+    let plan =
+        BackupPlan { name, tables, start_micros: 0, interval_seconds: 1, retention_seconds: 1 };
+    let command = |world: &mut World, command| {
+        let SystemState { archiving, context, catalog, .. } = &mut world.state;
+        let plans = archiving.plan_command(context, catalog, command);
+        world.turn();
+        plans
+    };
+    let exclude = |world: &mut World, revision, archive_disabled| {
+        let settings = TableSettings { revision, archive_disabled, ..Default::default() };
+        let stored = world.state.store_settings(table, settings, None, 1);
+        world.settle();
+        stored
+    };
+    let put = PlanCommand::Put(plan.clone());
+    assert!(command(&mut world, put.clone()).unwrap_err().contains("archive include table"));
+    assert_eq!(exclude(&mut world, 2, false), Ok(true));
+    command(&mut world, put).unwrap();
+    world.lead_anew();
+    assert_eq!(command(&mut world, PlanCommand::List), Ok(vec![plan]));
+    assert!(
+        matches!(exclude(&mut world, 3, true), Err(NotStored::Invalid(it)) if it.contains("plan daily"))
+    );
+    assert_eq!(command(&mut world, PlanCommand::Delete("daily".to_owned())), Ok(Vec::new()));
+    assert_eq!(exclude(&mut world, 3, true), Ok(true));
+}
+
 forebay_core::catches! {
     DeleteUnderBackup => an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_secured_or_cancelled,
 }

@@ -50,9 +50,12 @@ impl System {
         command: ArchiveCommand,
     ) -> Result<Outcome, Refusal> {
         let (now, now_micros, system) = (groups.now, groups.unix_micros(), self.group);
+        let expiry_micros = groups
+            .confirmed_expiry_micros()
+            .filter(|_| matches!(command, ArchiveCommand::Plans(_)));
         let lead = once_chosen!(self.serve(groups, requests));
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
-        let (mut archived, mut holds) = Default::default();
+        let (mut archived, mut holds, mut plans) = Default::default();
         // Every node sends these all the time, and reads neither the other nodes' reports nor the claims.
         let is_poll =
             matches!(command, ArchiveCommand::Report(_) | ArchiveCommand::Definitions { .. });
@@ -84,6 +87,12 @@ impl System {
             }
             ArchiveCommand::Holds(command) => {
                 holds = lead.archiving.hold_command(&mut lead.context, &lead.catalog, command)
+            }
+            ArchiveCommand::Plans(command) => {
+                begun = lead
+                    .archiving
+                    .plan_command(&mut lead.context, &lead.catalog, command)
+                    .map(|it| plans = it)
             }
             ArchiveCommand::Adopt { cluster_id } => {
                 begun = lead.archiving.adopt_folder(&mut lead.context, cluster_id)
@@ -148,6 +157,8 @@ impl System {
                     definitions,
                     archived,
                     holds,
+                    plans,
+                    expiry_micros,
                     ..state
                 }))
             }

@@ -15,6 +15,7 @@ use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{SETTINGS_BYTES_MAX, TableRecord, TableSettings};
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 use forebay_dynamodb::transfer::TransferAction;
 
@@ -140,6 +141,14 @@ impl Relay {
     ) -> Result<Outcome, Refusal> {
         if let BackupAction::Transfer(direction, TransferAction::Gated(action)) = call.action {
             call.action = BackupAction::Transfer(direction, *action);
+        }
+        if matches!(call.action, BackupAction::Rollback(_))
+            && groups.cluster().is_some_and(|it| it.version() < ClusterVersion::V18)
+        {
+            let words =
+                "a rollback requires cluster version 18; run `forebay admin finish-upgrade`";
+            let error = BackupError::new(BackupFault::Invalid, words);
+            return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(Err(error))));
         }
         let may_start = self.archives_on_demand && call.action.wants_archive();
         let (lead, _) = system.serve(groups, requests)?;

@@ -60,6 +60,9 @@ impl Control {
             ArchivedConfigureTarget::New(create) => {
                 let (settings, enforced) = checked_settings(request, caps)?;
                 let new = new_table(lead, create, policy_revision(request)?, created_unix_millis)?;
+                if settings.archive_disabled {
+                    lead.archiving.check_excludable(&new.name).map_err(NotStored::Invalid)?;
+                }
                 let partitions = partitions_for(enforced, caps)?;
                 let SystemState { creations, context, .. } = lead;
                 let table =

@@ -14,7 +14,7 @@
 //! | [`check`] | orders and findings of verifications |
 //! | [`deliver`] | following the queues, and reading their records |
 //! | [`lists`] | the pages of both kinds of lists |
-//! | [`restore`] | loads a restored table |
+//! | [`restore`] | loads a restored table, and writes for a rollback |
 //! | [`transact`] | the steps of transactions |
 //!
 //! Each handler finds the key's group, does what it can without waiting, and returns the rest as an

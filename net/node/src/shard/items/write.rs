@@ -22,6 +22,7 @@ use forebay_core::table::to_json;
 use forebay_storage::store::{Current, GroupOrdinal, Ticket};
 use rkyv::option::ArchivedOption;
 
+use super::restore::Found;
 use super::retry::all_attributes;
 use super::{Items, slices};
 use crate::partition::{Blocked, ItemWrite, Mark, PUT_TOO_LARGE, Proposed, UPDATE_TOO_LARGE};
@@ -54,7 +55,11 @@ fn refuse_return_values(wanted: ArchivedReturnValues) -> Result<(), Refusal> {
 /// write makes this check before it reads its item. Without the check for locks, the write's condition could fail on a
 /// value that a committed transaction is about to replace.
 #[inline]
-fn check_unlocked(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<(), Blocked> {
+pub(super) fn check_unlocked(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    key: &[u8],
+) -> Result<(), Blocked> {
     if groups.agenda.holds.has(key) {
         return Err(Blocked::Stalled);
     }
@@ -160,8 +165,8 @@ impl BatchProgress {
             stopped.for_each(|it| *it = ErrorCode::NotLeader as u16);
         }
         // If the batch has proposed no write, `marks` is empty. The default `Ticket` is a WAL position that is always
-        // reached, so the response then waits for no log entry. That is safe because a BatchWrite has no conditions and
-        // returns no items, so its response cannot depend on other entries in flight.
+        // reached, so the response then waits for no log entry. That is safe because `marks` also has the position of
+        // any entry in flight that a rollback has compared with, and no other outcome depends on such an entry.
         let BatchProgress { outcomes, mut marks, consumed, .. } = self;
         let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
         (first, Request { caller: caller.consumed(consumed), then: Then::Batch(outcomes, marks) })
@@ -365,11 +370,13 @@ impl Items {
         done
     }
 
+    /// `expected` is empty, except for a rollback: see [`Items::compare_current`].
     pub(in crate::shard) fn batch_write(
         &mut self,
         groups: &mut Groups,
         caller: Caller,
         request: &ArchivedBatchWriteRequest<'_>,
+        expected: &[[u8; 16]],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
         let operations = &request.operations;
@@ -405,14 +412,27 @@ impl Items {
             // the epoch no longer matters once the batch has started.
             let located =
                 groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
-            match located
-                .map_err(Blocked::from)
-                .and_then(|group| self.begin_write(groups, caller, group, item, Returned::Nothing))
-            {
-                Ok((Proposed { mark, .. }, consumed)) => {
-                    batch.waits_for(mark);
+            let written = located.map_err(Blocked::from).and_then(|group| {
+                if let Some(expected) = expected.get(batch.outcomes.len()) {
+                    let (found, in_flight) = self.compare_current(groups, group, expected, item)?;
+                    if found != Found::Expected {
+                        let code = if found == Found::Other {
+                            ErrorCode::ConditionFailed as u16
+                        } else {
+                            0
+                        };
+                        return Ok((code, in_flight.then(|| groups.last_mark(group)), Units::ZERO));
+                    }
+                }
+                let (proposed, consumed) =
+                    self.begin_write(groups, caller, group, item, Returned::Nothing)?;
+                Ok((0, Some(proposed.mark), consumed))
+            });
+            match written {
+                Ok((outcome, mark, consumed)) => {
+                    mark.into_iter().for_each(|it| batch.waits_for(it));
                     batch.consumed += consumed;
-                    batch.outcomes.push(0);
+                    batch.outcomes.push(outcome);
                     batch.serves = true;
                 }
                 Err(Blocked::Refused(Refusal { fence: Some(group), .. })) => {

@@ -171,7 +171,8 @@ pub(in crate::shard) fn table_named(caller: Caller, payload: &[u8]) -> Result<u6
     Ok(match caller.kind {
         Kind::Restore => match message::<ArchivedRestoreRequest<'_>>(payload)? {
             ArchivedRestoreRequest::Digest(scan) => scan.table.to_native(),
-            ArchivedRestoreRequest::Load { batch, .. } => batch.table.to_native(),
+            ArchivedRestoreRequest::Load { batch, .. }
+            | ArchivedRestoreRequest::Replace { batch, .. } => batch.table.to_native(),
         },
         _ => caller.table,
     })
@@ -514,7 +515,7 @@ impl Shard {
                 let request = message::<ArchivedBatchGetRequest<'_>>(payload)?;
                 items.batch_get(groups, requests, caller, request, Consistency::Strong, progress)
             }
-            Kind::BatchWrite => items.batch_write(groups, caller, message(payload)?, progress),
+            Kind::BatchWrite => items.batch_write(groups, caller, message(payload)?, &[], progress),
             Kind::Restore => items.restore(groups, requests, caller, message(payload)?, progress),
             Kind::CreateTable => control.create_table(groups, requests, caller, message(payload)?),
             Kind::DescribeTable => {

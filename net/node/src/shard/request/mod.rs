@@ -185,7 +185,10 @@ impl Requests {
             // **Rule (waiting writes).** Each write gets its own outcome. Only a failed shard
             // fails the whole batch, so that the client stops using the shard.
             Then::Batch(mut outcomes, _) if unknown.code != ErrorCode::ShardFailed => {
-                let begun = outcomes.iter_mut().filter(|outcome| **outcome == 0);
+                // A rollback's condition may have failed on an entry in flight, which may now never be chosen.
+                let is_open =
+                    |outcome: u16| outcome == 0 || outcome == ErrorCode::ConditionFailed as u16;
+                let begun = outcomes.iter_mut().filter(|outcome| is_open(**outcome));
                 begun.for_each(|outcome| *outcome = unknown.code as u16);
                 self.connections.answer(caller, &BatchWriteReply { outcomes });
                 self.answered(caller);

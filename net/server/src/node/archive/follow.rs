@@ -142,7 +142,8 @@ impl Follower {
         if node.clustered {
             self.definitions.update(&mut leader, &state)?;
         }
-        let ArchiveState { archive, deleting, encryption, .. } = state;
+        let ArchiveState { archive, deleting, encryption, has_plans, .. } = state;
+        self.report.set_has_plans(has_plans);
         self.keys.active = encryption.key;
         // With an archive, this is the reason why no workers start.
         let is_reported = archive.as_ref().is_some_and(|it| it.is_on);

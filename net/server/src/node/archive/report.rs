@@ -32,6 +32,7 @@ struct State {
     problems: BTreeMap<&'static str, String>,
     /// For `forebay jobs`. They do not keep the node from archiving.
     backup_problems: Vec<String>,
+    has_plans: bool,
     pump: PumpStats,
     /// Since the start, in the order of [`counters`].
     totals: [u64; 3],
@@ -139,6 +140,10 @@ impl Report {
         self.state().backup_problems = problems;
     }
 
+    pub(super) fn set_has_plans(&self, has_plans: bool) {
+        self.state().has_plans = has_plans;
+    }
+
     pub(super) fn set_pump(&self, stats: PumpStats) {
         let State { pump, totals, .. } = &mut *self.state();
         for table in &stats.tables {
@@ -181,6 +186,13 @@ impl Report {
 }
 
 impl State {
+    fn backup_problems(&self) -> Vec<String> {
+        let is_stopped = self.has_plans && self.location.as_ref().is_some_and(|(_, is_on)| !is_on);
+        let stopped =
+            is_stopped.then(|| "no backup plan runs, because archiving is stopped".to_owned());
+        self.backup_problems.iter().cloned().chain(stopped).collect()
+    }
+
     fn lag_seconds(&self) -> u64 {
         self.pump.tables.iter().map(|table| table.lag_micros / 1_000_000).max().unwrap_or(0)
     }
@@ -218,7 +230,7 @@ impl RoleSource for Report {
             "health": health,
             "url": state.location.as_ref().map(|(url, _)| url),
             "lag_seconds": state.lag_seconds(),
-            "backup_problems": state.backup_problems,
+            "backup_problems": state.backup_problems(),
             "backlog_bytes": state.led(|table| table.backlog_bytes),
         })
     }
@@ -320,6 +332,11 @@ impl RoleSource for Report {
                 "unexplained_backups",
                 "Backups that have chunks or a pin, but neither a manifest nor a record of their deletion",
                 state.unexplained_backups as u64,
+            ),
+            (
+                "backup_problems",
+                "Backup plans whose run is missed, partial or failing, and backups that have failed",
+                state.backup_problems().len() as u64,
             ),
             (
                 "unread_objects",

@@ -51,6 +51,7 @@ impl Maintenance {
             }
             Owner::Export(id) => !records("export").is_unfinished(id).await?,
             Owner::Import(id) => !records("import").is_unfinished(id).await?,
+            Owner::Rollback(id) => !records("rollback").is_unfinished(id).await?,
             Owner::Verification(table) if self.delegated.borrow().contains(table) => false,
             Owner::Verification(_) | Owner::Expiry(_) | Owner::Command(_) => {
                 let (board, folder) =

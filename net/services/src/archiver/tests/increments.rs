@@ -26,7 +26,7 @@ fn an_increment_across_a_snapshot_has_each_changed_item_with_the_time_of_its_wri
             Vec::from_iter((0..KEYS).map(model::key).filter(|it| at(from, it) != at(to, it)));
         keys.sort();
         assert!(keys.len() > 10 && keys.len() == found.len());
-        for (key, Difference { old, new, written_micros }) in keys.iter().zip(found) {
+        for (key, Difference { old, new, written_micros, .. }) in keys.iter().zip(found) {
             assert_eq!((old, &new), (at(from, key), &at(to, key)));
             assert_eq!(at(written_micros.unwrap(), key), new);
         }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
-use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, Board};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, BackupPlan, Board};
 use forebay_core::changes::feed::{
     ArchiveRecord, Base, Feed, Head, RecordStamp, RunUpdate, StopReason, Times, UnloggedBase,
     push_record,
@@ -282,6 +282,7 @@ pub(super) struct Model {
     archived: RefCell<BTreeMap<u64, Option<u64>>>,
     toggles: Cell<u64>,
     pub(super) reports: RefCell<Vec<ArchiverReport>>,
+    pub(super) plans: RefCell<Vec<BackupPlan>>,
     /// The requests to shards, and the partitions in the replies to polls for changes.
     pub(super) work: Cell<u64>,
     /// Each node's different listings so far, as groups and heads. A serial is an index.
@@ -305,6 +306,7 @@ impl Model {
             archived: RefCell::default(),
             toggles: Cell::default(),
             reports: RefCell::default(),
+            plans: RefCell::default(),
             work: Cell::default(),
             listings: RefCell::default(),
         }
@@ -462,6 +464,14 @@ impl Model {
     fn archive_state(&self, command: ArchiveCommand) -> ArchiveState {
         let mut state = ArchiveState::default();
         match command {
+            ArchiveCommand::Plans(_) => {
+                (state.plans, state.expiry_micros) =
+                    (self.plans.borrow().clone(), Some(self.world.now_micros()))
+            }
+            ArchiveCommand::Definitions { known: (0, 0), after } => {
+                let definition = self.definition.borrow().clone().filter(|_| after < TABLE.id);
+                state.definitions.extend(definition.map(|it| (TABLE.id, Some(it.to_bytes()))));
+            }
             ArchiveCommand::Describe
             | ArchiveCommand::Definitions { after: u64::MAX, .. }
             | ArchiveCommand::Holds(_)
@@ -560,6 +570,12 @@ impl Transport for Client {
                     .serve(shard.port(), *request)
                     .map(Reply::Feed)
                     .ok_or(ErrorCode::NotLeader),
+                Request::Admin(json) if json.starts_with(br#"{"restore""#) => {
+                    let state = forebay_dynamodb::restore::RestoreState::default();
+                    Ok(Reply::Admin(
+                        serde_json::json!({ "restore": state }).to_string().into_bytes(),
+                    ))
+                }
                 Request::Admin(json) => {
                     let Admin::Archive(command) = serde_json::from_slice(json).unwrap();
                     Ok(Reply::Admin(

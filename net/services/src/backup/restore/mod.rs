@@ -38,6 +38,7 @@ use super::{Access, Found, Result, Source, SystemClient, of_job, on_thread};
 use job::Lease;
 use load::{Batch, Loader};
 
+pub(super) use all::taken;
 pub use all::{Plan, Planned, Selection, When};
 pub use job::{Job, Occupant, Prefix};
 pub use ranges::{Delegated, delegate, withdraw};

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::access::on_job_thread;
 use super::restore::ranges;
+use super::rollback::RollbackTask;
 use super::transfer::{Buckets, ExportTask, ImportTask};
 use super::worker::Connect;
 use super::{Access, Result, SystemClient, of_job};
@@ -29,6 +30,8 @@ pub(crate) enum Task {
     Export(Box<ExportTask>),
     /// Sorts or loads an import's items.
     Import(Box<ImportTask>),
+    /// Compares some keys of a live table with an earlier state, and writes the differences.
+    Rollback(Box<RollbackTask>),
     #[serde(untagged)]
     Archive(ArchiveTask),
 }
@@ -77,6 +80,7 @@ pub(crate) async fn perform(
         Some(Task::Import(task)) => {
             Box::pin(task.perform(archive, cluster, node().0, node().1)).await?
         }
+        Some(Task::Rollback(task)) => json!(Box::pin(task.perform(archive, cluster)).await?),
         Some(Task::Load { table, part }) => {
             json!(ranges::load(archive, cluster, &table, &part).await?)
         }

@@ -63,6 +63,10 @@ pub enum JobKind {
     Export,
     /// Loads a table from a bucket.
     Import,
+    /// Marks the tables of a backup plan, and waits for the archive to reach that time.
+    Plan,
+    /// Returns a table to an earlier state, or counts what that would change.
+    Rollback,
 }
 
 impl JobKind {
@@ -82,6 +86,8 @@ impl JobKind {
             JobKind::Restore => "restore",
             JobKind::Export => "export",
             JobKind::Import => "import",
+            JobKind::Plan => "plan",
+            JobKind::Rollback => "rollback",
         }
     }
 

@@ -23,6 +23,7 @@ use forebay_services::formats::text::Lines;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::definition::Definition;
+use super::increment::ChangeSink;
 use super::input::Input;
 use super::{RECORD_BYTES_MAX, Sink};
 use crate::cli::data::json::without_position;
@@ -80,6 +81,28 @@ pub(super) fn read(
     let note =
         "the file holds only part of a scan: its last page has a LastEvaluatedKey or NextToken";
     Ok(reader.has_next_page.then(|| note.to_owned()).into_iter().collect())
+}
+
+/// Passes on the key and the new item of each change in a data file of an incremental export.
+pub(super) fn read_changes(input: &Input, sink: &mut ChangeSink<'_>) -> Result<(), Failure> {
+    let mut scanner = Scanner::open(input)?;
+    while scanner.peek()?.is_some() {
+        let line = scanner.line();
+        let invalid = |cause: String| input.invalid(line, cause);
+        scanner.buffer_value()?;
+        let (text, length) =
+            JsonText::first_of(scanner.rest()).ok_or_else(|| invalid("invalid JSON".to_owned()))?;
+        let change = text.root().object().map_err(invalid)?;
+        let encode = |name| {
+            change.get(name).map(|it| it.object()?.to_item_bytes(ItemSyntax::DynamoDb)).transpose()
+        };
+        let key = encode("Keys")
+            .map_err(invalid)?
+            .ok_or_else(|| invalid("the change has no Keys".to_owned()))?;
+        sink(line, key, encode("NewImage").map_err(invalid)?)?;
+        scanner.consume(length);
+    }
+    Ok(())
 }
 
 fn is_page(object: &JsonObject<'_>) -> bool {

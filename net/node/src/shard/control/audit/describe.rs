@@ -5,7 +5,7 @@
 //! commands can contain secrets, and split points contain items' keys.
 
 use forebay_core::admission::Capacity;
-use forebay_core::archive::{Hold, HoldCommand};
+use forebay_core::archive::{Hold, HoldCommand, PlanCommand};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
@@ -17,7 +17,8 @@ use forebay_core::message::{
 use forebay_core::plural::counted;
 use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
 use forebay_core::transaction::HOME_TABLE;
-use forebay_dynamodb::backup::BackupAction;
+use forebay_dynamodb::backup::{BackupAction, RestorePoint};
+use forebay_dynamodb::rollback::RollbackAction;
 use forebay_dynamodb::transfer::TransferAction;
 use forebay_wire::availability::CANARY_TABLE;
 
@@ -166,6 +167,21 @@ fn backup_detail(action: BackupAction) -> String {
     match action {
         BackupAction::Create(name) | BackupAction::Delete(name) => name,
         BackupAction::Restore { target, .. } => format!("to {target}"),
+        BackupAction::DeleteRun(id) | BackupAction::Rollback(RollbackAction::Cancel(id)) => id,
+        BackupAction::Rollback(RollbackAction::Begin(request)) => {
+            let keys = match request.keys.len() {
+                0 => "all keys".to_owned(),
+                count => counted(count, "partition key"),
+            };
+            match request.point {
+                RestorePoint::Latest => keys,
+                RestorePoint::UnixMillis(millis) => {
+                    format!("{keys} to {}", forebay_core::calendar::utc(millis / 1000))
+                }
+                RestorePoint::Backup(name) => format!("{keys} to backup {name}"),
+                RestorePoint::Run(name) => format!("{keys} to run {name}"),
+            }
+        }
         BackupAction::Transfer(_, TransferAction::Begin { request, .. }) => {
             format!("s3://{}/{}", request.bucket, request.prefix)
         }
@@ -375,6 +391,12 @@ impl Names<'_> {
                 about(self.table(table), "")
             }
             ArchiveCommand::Holds(HoldCommand::Release(id)) => about("", &id),
+            ArchiveCommand::Plans(PlanCommand::Delete(name)) => about("", &name),
+            ArchiveCommand::Plans(PlanCommand::Put(plan)) => {
+                let (tables, every, kept) =
+                    (plan.tables.join(","), plan.interval_seconds, plan.retention_seconds);
+                about("", &format!("{}: {tables} every {every} s, kept for {kept} s", plan.name))
+            }
             _ => about("", ""),
         }
     }

@@ -55,6 +55,25 @@ fn a_call_for_one_table_id_reaches_no_backup_of_a_namesake() {
 }
 
 #[test]
+fn rights_on_its_table_do_not_delete_an_operators_backup() {
+    let setup = Setup::new(1);
+    setup.run(async |_| {
+        let mut backup = Backup::new(
+            &*setup.world,
+            ArchivedTable::new(TABLE.cluster, model::definition()),
+            "monday",
+            None,
+        );
+        backup.maker = Some(Maker::Operator);
+        let delete = BackupAction::Delete(backup.begin(&setup.archive).await.unwrap().id);
+        let catalog = Catalog { archive: setup.archive.clone(), own: None, only: None };
+        let refused = catalog.serve(BackupCall::new("orders", delete.clone())).await.unwrap_err();
+        assert!(refused.message.contains("an operator has made"), "{refused}");
+        catalog.serve(BackupCall::of_operator("orders", delete)).await.unwrap();
+    });
+}
+
+#[test]
 fn a_young_tables_backup_completes_at_once_when_the_table_is_dropped_before_a_later_mark_is_archived()
  {
     let (mut setup, mut begun) = (Setup::new(1), None);

@@ -3,6 +3,7 @@
 use super::*;
 
 mod backups;
+mod plans;
 
 #[test]
 fn a_split_leaves_no_gap_while_the_child_has_no_base() {

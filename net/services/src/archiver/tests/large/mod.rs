@@ -2,6 +2,7 @@
 //!
 //! `FOREBAY_LARGE_TABLES=1` takes tables of 100 MB and 1 GB, and compares the process's peak memory. Run each test alone.
 
+mod keys;
 mod rig;
 mod takeover;
 

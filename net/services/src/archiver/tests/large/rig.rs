@@ -93,11 +93,11 @@ impl Rig {
         (node.clone(), Archive::new(node.clone(), node).with_limits(limits))
     }
 
-    fn items(&self) -> u64 {
+    pub(super) fn items(&self) -> u64 {
         self.versions[0].borrow().len() as u64
     }
 
-    fn key(&self, number: u64) -> Vec<u8> {
+    pub(super) fn key(&self, number: u64) -> Vec<u8> {
         [&(number * (u64::MAX / self.items())).to_be_bytes()[..], b"\0\x01k"].concat()
     }
 
@@ -139,6 +139,26 @@ impl Rig {
         for (group, feed) in (0..).zip(&mut feeds) {
             let live = (Slot(time_micros), self.digest(0, range(group).hashes()).1);
             self.log(archive, group, Some(feed.tick(range(group), Some(live))), feed, &[]).await;
+        }
+        self.feeds.replace(feeds);
+        time_micros
+    }
+
+    /// Archives a write of each of these items. Returns a restorable time after them.
+    pub(super) async fn write(&self, archive: &Archive, numbers: &[u64]) -> u64 {
+        let mut feeds = self.feeds.take();
+        let range = |group: u64| KeyRange::of_hashes(group << 62, group << 62 | u64::MAX >> 2);
+        for (group, feed) in (0..).zip(&mut feeds) {
+            for number in numbers.iter().filter(|it| range(group).contains(&self.key(**it))) {
+                let version = self.versions[0].borrow()[*number as usize];
+                while self.versions[0].borrow()[*number as usize] == version {
+                    self.log(archive, group, None, feed, &[*number]).await;
+                }
+            }
+        }
+        let time_micros = self.world.next_micros();
+        for (group, feed) in (0..).zip(&mut feeds) {
+            self.log(archive, group, Some(feed.tick(range(group), None)), feed, &[]).await;
         }
         self.feeds.replace(feeds);
         time_micros

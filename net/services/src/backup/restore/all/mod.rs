@@ -385,7 +385,7 @@ fn why_left_out(history: &History, millis: u64) -> Option<String> {
     })
 }
 
-fn taken(name: &str, source: &Source) -> BackupError {
+pub(in crate::backup) fn taken(name: &str, source: &Source) -> BackupError {
     let message = format!(
         "table {name} exists, and is not a restore of {source}; delete it, or add --skip {}",
         source.name

@@ -185,14 +185,15 @@ impl SystemClient {
         Ok(Occupant::Other)
     }
 
-    /// Fails if an unfinished restore reads the backup with this id. A failed restore counts too, because an operator
-    /// can resume it.
-    pub(in crate::backup) async fn check_unread(&self, backup: &str) -> Result<()> {
-        let reads = |it: &&StoredJob| {
-            Job::of(it).is_some_and(|it| it.source.backup.as_deref() == Some(backup))
-        };
+    /// Fails if an unfinished restore reads a backup whose id `is_meant`. A failed restore counts too, because an
+    /// operator can resume it.
+    pub(in crate::backup) async fn check_unread(
+        &self,
+        is_meant: &dyn Fn(&str) -> bool,
+    ) -> Result<()> {
         let jobs = self.ask(RestoreCommand::List).await?.jobs;
-        let Some(StoredJob { name, .. }) = jobs.iter().find(reads) else { return Ok(()) };
+        let mut read = jobs.iter().filter_map(|it| Some((&it.name, Job::of(it)?.source.backup?)));
+        let Some((name, backup)) = read.find(|(_, backup)| is_meant(backup)) else { return Ok(()) };
         let message = format!(
             "backup {backup} is being restored to table {name}; wait until that table is active, or delete it"
         );

@@ -1,0 +1,186 @@
+//! The runs of backup plans: their space, their expiry, their problems, and who may delete their backups.
+
+use forebay_core::archive::{BackupPlan, RunState};
+use forebay_dynamodb::backup::{BackupAction, BackupCall};
+
+use super::*;
+use crate::backup::plans::Planner;
+use crate::backup::{Catalog, SystemClient, of_archive};
+use crate::scheduler::Job;
+
+const INTERVAL_SECONDS: u64 = 20;
+
+impl Setup {
+    fn catalog(&self) -> Catalog {
+        let client = Client { model: self.model.clone(), nodes: (0..NODES).collect() };
+        let cluster = SystemClient::new(Rc::new(client), self.world.clone());
+        Catalog { archive: self.archive.clone(), own: Some((cluster, TABLE.cluster)), only: None }
+    }
+
+    /// Runs `test` beside the pumps and a planner. The plan begins now, and keeps each run for so many intervals.
+    fn run_plan(&self, intervals: u64, test: impl AsyncFnOnce(&Planner)) {
+        let planner = Planner::new(self.catalog(), Duration::from_secs(4));
+        let copy = async |backup: Backup, recipe: Recipe, _: &Job| {
+            copy_backup(&self.archive, &backup, &recipe, None).await.map_err(of_archive)
+        };
+        self.run(async |_| {
+            let start_micros = self.settle().await;
+            self.model.plans.borrow_mut().push(BackupPlan {
+                name: "daily".to_owned(),
+                tables: vec!["ord*".to_owned()],
+                start_micros,
+                interval_seconds: INTERVAL_SECONDS,
+                retention_seconds: intervals * INTERVAL_SECONDS,
+            });
+            self.run_tasks_beside(beside(planner.run(copy), test(&planner))).await;
+        });
+    }
+
+    async fn run_tasks_beside(&self, work: impl Future<Output = ()>) {
+        let (cluster, _) = self.catalog().own.unwrap();
+        beside(crate::backup::tasks::run_tasks(&self.client([0]), &cluster, &self.archive), work)
+            .await;
+    }
+
+    /// Waits for the complete run with this number, and compares it with the model.
+    async fn await_run(&self, number: u64) -> PlanRun {
+        for _ in 0..10 * INTERVAL_SECONDS {
+            if let Ok(run) = self.catalog().run("daily").await
+                && run.summary.number >= number
+            {
+                let backup = self.archive.backup(None, &run.tables[0].backup).await.unwrap();
+                let items = read(&backup.replay(&self.archive).unwrap(), None).await.unwrap();
+                assert_eq!(items, Vec::from_iter(self.model.contents_at(run.summary.time_micros)));
+                return run;
+            }
+            self.world.pause(1000).await;
+        }
+        panic!("run {number} is missing");
+    }
+
+    fn backup_bytes(&self) -> usize {
+        let objects = self.world.objects.contents();
+        let of_backups = objects
+            .iter()
+            .filter(|(path, _)| path.contains("/backup") || path.contains("/catalog/"));
+        of_backups.map(|(_, object)| object.len()).sum()
+    }
+}
+
+#[test]
+fn ten_runs_of_an_unchanged_table_take_about_the_space_of_one() {
+    let mut setup = Setup::new(1);
+    setup.archive = setup.archive.clone().with_limits(Limits::default());
+    setup.pump_options.copy_bytes_per_second = 1 << 20;
+    (0..10_000).for_each(|_| setup.model.write(10_000));
+    setup.run_plan(100, async |planner| {
+        let (first, one) = (setup.await_run(1).await, setup.backup_bytes());
+        let (tenth, ten) = (setup.await_run(10).await, setup.backup_bytes());
+        println!("one run takes {one} bytes, and ten take {ten}");
+        assert!(10 * ten <= 12 * one, "{one}, {ten}");
+        assert_eq!((tenth.summary.reused, &tenth.tables[0].backup), (1, &first.tables[0].backup));
+        setup.write_for(100).await;
+        assert_eq!(setup.await_run(11).await.summary.reused, 0);
+        assert_eq!(setup.await_run(12).await.summary.reused, 1);
+        setup.model.definition.borrow_mut().as_mut().unwrap().settings.deletion_protection = true;
+        assert_eq!(
+            setup.await_run(13).await.summary.reused,
+            0,
+            "a backup has its table's settings"
+        );
+        assert_eq!(planner.problems(), [""; 0]);
+    });
+}
+
+#[test]
+fn a_backup_is_deleted_with_the_last_of_its_runs_and_by_no_call_before() {
+    let setup = Setup::new(2);
+    setup.run_plan(2, async |_| {
+        let id = setup.await_run(1).await.tables[0].backup.clone();
+        let sixth = setup.await_run(6).await;
+        assert!(sixth.tables[0].backup == id && setup.paths(".ended").len() <= 3);
+        let delete = BackupAction::Delete(id.clone());
+        for (call, words) in [
+            (BackupCall::new("orders", delete.clone()), "belongs to a backup plan"),
+            (BackupCall::of_operator("orders", delete), "needs this backup"),
+            (
+                BackupCall::of_operator("", BackupAction::DeleteRun(sixth.summary.id)),
+                "the last complete one",
+            ),
+        ] {
+            let error = setup.catalog().serve(call).await.unwrap_err().message;
+            assert!(error.contains(words), "{error}");
+        }
+        setup.write_for(200).await;
+        setup.await_run(10).await;
+        setup.archive.backups_of(TABLE.cluster).finish_deletions().await.unwrap();
+        assert_eq!(setup.paths(&id), [""; 0]);
+    });
+}
+
+#[test]
+fn a_plan_whose_runs_fail_is_reported_and_keeps_its_last_complete_run() {
+    let setup = Setup::new(3);
+    setup.run_plan(1, async |planner| {
+        let first = setup.await_run(1).await;
+        let leader = std::mem::replace(&mut setup.model.partitions.borrow_mut()[0].leader, NODES);
+        setup.world.pause(3500 * INTERVAL_SECONDS).await;
+        let problems = planner.problems().join("\n");
+        assert!(
+            problems.contains("daily: it has missed the run")
+                && problems.contains("table orders: "),
+            "{problems}"
+        );
+        assert_eq!(setup.await_run(1).await, first);
+
+        setup.model.partitions.borrow_mut()[0].leader = leader;
+        assert_eq!(setup.await_run(2).await.summary.state, RunState::Complete);
+        setup.world.pause(3000).await;
+        assert_eq!(
+            (planner.problems(), setup.paths(&format!("runs/{}", first.summary.id))),
+            (vec![], vec![])
+        );
+    });
+}
+
+#[test]
+fn a_run_does_not_reuse_a_backup_that_has_lost_a_chunk() {
+    let setup = Setup::new(4);
+    setup.run_plan(100, async |_| {
+        let id = setup.await_run(1).await.tables[0].backup.clone();
+        setup
+            .world
+            .objects
+            .contents()
+            .retain(|path, _| !(path.contains(&id) && path.ends_with("/00000000")));
+        setup.world.pause(1500 * INTERVAL_SECONDS).await;
+        assert_ne!(setup.await_run(2).await.tables[0].backup, id);
+    });
+}
+
+#[test]
+fn tables_are_marked_at_one_time_unless_a_wrong_clock_has_put_some_far_ahead() {
+    let setup = Setup::new(5);
+    (7..10).for_each(|table| setup.model.add_empty_table(table));
+    setup.run(async |_| {
+        let now_micros = setup.settle().await;
+        let (near_micros, far_micros) = (now_micros + 10_000_000, now_micros + 86_400_000_000);
+        setup.model.raise(2, near_micros);
+        setup.model.raise(4, far_micros);
+        let marks =
+            mark_together(&setup.client(0..NODES), &*setup.world, &[7, 8, 9, 10], PATIENCE / 10)
+                .await;
+        let [Ok(first), Ok(second), Ok(ahead), Err(_)] = Vec::from_iter(marks.values())[..] else {
+            panic!("{marks:?}")
+        };
+        assert!(
+            first == second && (near_micros..far_micros).contains(first) && *ahead >= far_micros
+        );
+    });
+}
+
+forebay_core::catches! {
+    MarkTablesApart => tables_are_marked_at_one_time_unless_a_wrong_clock_has_put_some_far_ahead,
+    ReuseChangedTable => ten_runs_of_an_unchanged_table_take_about_the_space_of_one,
+    ExpireReusedBackup => a_backup_is_deleted_with_the_last_of_its_runs_and_by_no_call_before,
+}
