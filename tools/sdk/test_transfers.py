@@ -131,6 +131,9 @@ class Transfers(Case):
         self.assertCountEqual(found, [(key(1), {"N": "0"}, {"N": "2"}), (key(40), None, {"N": "0"}), (key(2), {"N": "0"}, None)])
         self.assertTrue(all(before - 1 < int(it["Metadata"]["WriteTimestampMicros"]["N"]) / 1e6 < time.time() for it in records))
         self.assertEqual(["".join(self.lines(new)).count(it) for it in ["{Record:", "NewImage", "OldImage"]], [3, 2, 0])
+        for table, export in [("by-nodes", both), ("by-file", new)]:
+            self.command("import", table, (self.bucket / ended(self.dev, export)["ExportManifest"]).parent)
+            self.assertEqual(contents(self.client, table), contents(self.client, "events"))
         self.fails("InvalidExportTimeException", "until now", changes, IncrementalExportSpecification={"ExportFromTime": 1})
 
     def test_the_commands_move_a_table_in_ranges_and_notice_a_missing_file(self):

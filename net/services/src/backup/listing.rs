@@ -1,4 +1,7 @@
 //! Lists backups, and finds one by its id or its name. The work follows the table's own backups, or one page.
+//!
+//! A listing checks that each backup's chunks exist, for up to two seconds, and for a large backup in a sample of its
+//! ranges. It does not read them.
 
 use std::future::ready;
 use std::ops::Range;

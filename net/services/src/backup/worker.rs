@@ -1,5 +1,8 @@
 //! Serves the API's backup calls, and runs the backups that those calls begin, on the node that leads the system group.
 //! An incomplete backup is recorded in the archive, so after a change of leader the new leader's node completes it.
+//!
+//! A backup has no write that began after the response, unless a partition had no leader or was not archived yet. An
+//! excluded table is archived until its items are copied, and the backup's time is just after that copy.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,10 @@
 //!                                                           └─ progress ─► Lease ─► the table's settings
 //! ```
 //!
+//! The new table gets partitions for its size, which is estimated from the snapshot or the later log, so many
+//! overwrites give more partitions. The load ignores the table's capacity. The table opens up to seven seconds after
+//! its verification, so that no delayed load reaches it.
+//!
 //! | module | job |
 //! |---|---|
 //! | `runner` | on every node: runs the jobs that are meant for the nodes, not for the `forebay restore` command |
