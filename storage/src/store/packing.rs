@@ -66,6 +66,12 @@ impl ReplicaDictionaries {
         let is_corrupt = self.list.iter().any(|it| it.is_lost());
         ReplicaDictionaries { until_sample_bytes: tree_bytes, is_corrupt, ..self }
     }
+
+    /// For a salvage, after which no item needs a lost dictionary.
+    pub(super) fn forget_lost(&mut self) {
+        self.list.retain(|it| !it.is_lost());
+        self.is_corrupt = false;
+    }
 }
 
 /// A shard's dictionaries.

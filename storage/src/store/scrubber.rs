@@ -386,7 +386,7 @@ impl Scrubber {
         slice.blocks_left = slice.blocks_left.saturating_sub(u64::from(page.blocks));
         if !whole || !slice.check_items(page, &buf, pages.dictionaries()) {
             self.keep_spare(buf);
-            let corrupt = self.page_failed(page, again, groups, pages, checkpointer);
+            let corrupt = self.page_failed(page, (again, whole), groups, pages, checkpointer);
             return corrupt.map(|(group, page)| (group, if whole { UNDECODABLE } else { page }));
         }
         self.stats.pages += 1;
@@ -411,7 +411,7 @@ impl Scrubber {
     fn page_failed(
         &mut self,
         page: PageRef,
-        again: bool,
+        (again, has_valid_checksum): (bool, bool),
         groups: &Groups,
         pages: &mut PageStore,
         checkpointer: &Checkpointer,
@@ -443,6 +443,9 @@ impl Scrubber {
             self.key.clear();
             self.slice.as_mut().expect("just there").ends_at = Nanos(0);
             Some((group, page))
+        } else if has_valid_checksum && groups.get(group).dictionaries.is_corrupt {
+            // The lost dictionary has been logged, and most leaves have one of its items.
+            None
         } else {
             tracing::error!(
                 group = id.0,

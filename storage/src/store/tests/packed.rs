@@ -90,7 +90,7 @@ pub(super) fn corrupt_dictionary(rig: &mut Rig, group: GroupOrdinal, copies: &[u
     }
 }
 
-fn fill(rig: &mut Rig, group: u64, numbers: std::ops::Range<usize>) {
+pub(super) fn fill(rig: &mut Rig, group: u64, numbers: std::ops::Range<usize>) {
     for number in numbers {
         rig.put_patiently(group, &key(3 * number), [900, 300, 6_000, 900, 12_000][number % 5]);
         rig.pump();
@@ -134,7 +134,7 @@ fn a_replica_trains_new_dictionaries_up_to_its_limit_and_they_leave_with_it() {
 }
 
 /// Opens the rig's disk with this setting, and does not allow page version 5.
-fn open_with(rig: &mut Rig, pack_from_bytes: Option<u64>) {
+pub(super) fn open_with(rig: &mut Rig, pack_from_bytes: Option<u64>) {
     let config = StoreConfig { pack_from_bytes, ..rig.config };
     let opened = open(config, NODE, buffers(&config), &mut rig.disk, rig.now, 1, &mut |_| {});
     rig.store = opened.unwrap().store;

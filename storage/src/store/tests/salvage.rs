@@ -424,6 +424,26 @@ fn a_salvage_counts_the_items_of_a_lost_dictionary_and_keeps_the_others() {
     });
 }
 
+#[test]
+fn a_salvage_forgets_a_lost_dictionary_that_no_item_needs() {
+    packed::run(|| {
+        let (mut rig, [group, _]) = packed::two_groups();
+        rig.close();
+        packed::open_with(&mut rig, None);
+        packed::fill(&mut rig, group, 0..120);
+        rig.close();
+        let ordinal = rig.ordinal(group);
+        packed::corrupt_dictionary(&mut rig, ordinal, &[0, 1]);
+        let mut disk = copy(&rig.disk);
+        let salvage = read(&rig.config, &mut disk);
+        assert!(salvage.groups().all(|it| it.damaged_items == 0));
+        salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
+        let mut store = open_new(&rig.config, &mut disk);
+        assert!(store.groups.iter().all(|(_, state)| !state.dictionaries.is_corrupt));
+        assert!(contents(&mut store, &mut disk, NOW).as_ref() == Ok(&rig.model.chosen));
+    });
+}
+
 packed::with_packing! {
     the_last_of_three_keeps_all_that_it_accepted_and_becomes_the_only_member,
     a_group_that_was_divided_gives_back_both_halves,

@@ -120,6 +120,8 @@ impl Salvage {
     ) -> Result<(), OpenError> {
         let shard = self.opening.config.log.shard;
         let mut replaced: Vec<(TreeRef, TreeRef)> = Vec::new();
+        // An intact tree may list a lost dictionary too, if all of its items have been overwritten.
+        self.opening.groups.iter_mut().for_each(|(_, state)| state.dictionaries.forget_lost());
         for found in self.found.values().filter(|found| found.damaged_pages > 0) {
             let opening = &mut self.opening;
             let state = opening.groups.get_mut(found.ordinal);
