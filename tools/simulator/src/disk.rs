@@ -15,6 +15,7 @@ use forebay_storage::marks::{self, FileId, FileIds, Marks};
 use forebay_storage::sim_disk::{EIO, Fault, SimDisk, SimRandom};
 use forebay_storage::store::BlockingDisk;
 use forebay_storage::superblock;
+use forebay_storage::tree::page::HEADER_BYTES;
 
 use super::between;
 
@@ -338,6 +339,17 @@ impl Disk {
     /// Flips a bit.
     pub(super) fn flip(&mut self, file: ShardFile, offset_bytes: u64, bit: u8) {
         self.sim.flip_bit(file, offset_bytes, bit);
+    }
+
+    /// Flips a bit in each stored copy of a dictionary, and returns their number.
+    pub(super) fn flip_in_dictionaries(&mut self, bit: u8) -> u64 {
+        // In its extent, a copy begins with its length and zstd's magic number.
+        const MAGIC: [u8; 4] = 0xec30_a437_u32.to_le_bytes();
+        let image = self.sim.image(ShardFile::Pages);
+        let places = (HEADER_BYTES + 2..image.len()).step_by(BLOCK_BYTES);
+        let copies = Vec::from_iter(places.filter(|at| image[*at..].starts_with(&MAGIC)));
+        copies.iter().for_each(|at| self.flip(ShardFile::Pages, *at as u64, bit));
+        copies.len() as u64
     }
 }
 

@@ -121,6 +121,15 @@ impl World {
                 let first = self.nodes[node].disk.spoil(index, file, offset, blocks);
                 self.trace.say(now, || format!("from block {first} of {file:?}"));
             }
+            // A random bit would never hit both copies of a dictionary.
+            Fault::FlipBit { node, file: ShardFile::Pages, bit, .. }
+                if self.options.packing && bit % 2 == 0 =>
+            {
+                let copies = self.nodes[disk(node)].disk.flip_in_dictionaries(bit);
+                self.stats.dictionary_copies_corrupted += copies;
+                self.damages(disk(node));
+                self.trace.say(now, || format!("in {copies} copies of dictionaries"));
+            }
             Fault::FlipBit { node, file, at, bit } => {
                 let node = disk(node);
                 let offset = self.place_in(node, file, at);

@@ -489,6 +489,8 @@ pub struct Stats {
     pub snapshots: u64,
     /// Packed items that were decoded since each shard's last start.
     pub items_decoded: u64,
+    /// Stored copies of dictionaries in which a bit was flipped.
+    pub dictionary_copies_corrupted: u64,
     /// Nodes whose data were deleted.
     pub deletions: u64,
     /// Nodes that began again with nothing, because their disk was damaged.

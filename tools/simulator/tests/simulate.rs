@@ -34,6 +34,14 @@ fn replicas_with_different_dictionaries_agree_through_splits_and_snapshots() {
 }
 
 #[test]
+fn replicas_that_lose_their_dictionaries_are_rebuilt() {
+    let runs = (0..40).map(|seed| Options { damage: true, packing: true, ..runs::mixed(seed) });
+    clean_until((1, 4), runs, |all| {
+        all.iter().any(|it| it.dictionary_copies_corrupted > 0 && it.pages_damaged > 0)
+    });
+}
+
+#[test]
 fn packed_items_survive_rebuilds_and_full_disks() {
     let rebuilds = |seed| Options { rebuilds: true, ..runs::mixed(seed) };
     for kind in [rebuilds, runs::full_disks] {
