@@ -217,6 +217,11 @@ fn pipes_keep_every_type_and_a_rejected_input_leaves_nothing() {
     assert_eq!(stdout(&place.run(&["tables"])), "");
     assert!(import("many", &many, &["--keep-last"]).1.contains("1500 items stored"));
     assert_eq!(place.items("many").len(), 1500);
+    // An export whose reader has left, as `head` does, stops without an error and without its summary.
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let output = place.command(&["export", "many", "-", "--scan"]).stdout(writer).output().unwrap();
+    assert_eq!((code(&output), stderr(&output)), (0, String::new()));
 
     assert_eq!(import("every", TYPES, &[]).0, 0);
     let every = place.items("every");

@@ -158,11 +158,11 @@ pub(super) fn corrupt(path: &Path) -> Failure {
     Failure::new(Exit::Damage, message)
 }
 
-/// A reader that left early (`| head`) is no error.
+/// A reader that left early (`| head`) ends the command without an error. Its temporary files have no names.
 fn print(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
         written => written,
     }
 }
