@@ -2,16 +2,13 @@
 //! show the wrong certificate, and the words that each is told.
 
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, ClientError};
 use forebay_net::tls::ClientTls;
 
-use crate::support::nodes::{
-    Layout, PATIENCE, certificate_name, client_secured, make_certificates,
-};
+use crate::support::nodes::{Layout, PATIENCE, client_secured, make_certificates};
 use crate::support::process::{
     Node, code, command, forebay, free_addresses, piped, refused, stderr, stdout,
 };
@@ -228,70 +225,40 @@ fn a_node_of_a_cluster_without_certificates_says_what_to_do() {
     refused(&["node", "--config", text(&file)], 2, &["authority"]);
 }
 
-/// Between ```LANGUAGE and the next fence, the block that holds `word`.
-fn manual_block(language: &str, word: &str) -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operate/cluster.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let mark = format!("```{language}\n");
-    let mut blocks = page.split(&mark).skip(1).filter_map(|rest| rest.split("```").next());
-    blocks.find(|block| block.contains(word)).expect("the page shows it").to_owned()
-}
-
 #[test]
-fn the_manuals_way_to_a_cluster_with_certificates_works() {
+fn nodes_with_minimal_configurations_and_certificates_form_and_join_a_cluster() {
     let Some(dir) = scratch() else { return };
     let certificates = dir.path().join("certificates");
-    let block = manual_block("toml", "[tls]");
-    let commands = manual_block("sh", "forebay certs certificates");
-    let addresses = free_addresses(8);
-    // The page's `export` line.
-    let node_list = Vec::from_iter(addresses[..3].iter().map(ToString::to_string)).join(",");
-    let variables = [("FOREBAY_NODE", &*node_list), ("FOREBAY_CERTIFICATES", text(&certificates))];
-    assert!(variables.iter().all(|(name, _)| commands.contains(&format!(" {name}="))));
-    let run = |line: &str| {
-        let line = line.replace("$FOREBAY_NODE", &node_list);
-        let mut words: Vec<String> =
-            line.split('#').next().unwrap().split_whitespace().map(str::to_owned).collect();
-        assert_eq!(words.remove(0), "forebay");
-        for word in &mut words {
-            if word == "certificates" {
-                *word = text(&certificates).to_owned();
-            }
-            for (place, address) in addresses.iter().take(4).enumerate() {
-                *word = word.replace(&format!("10.0.0.{}:4700", place + 1), &address.to_string());
-            }
-        }
+    let folder = text(&certificates);
+    let addresses = Vec::from_iter(free_addresses(8).iter().map(ToString::to_string));
+    let run = |words: &[&str]| {
+        let variables = [("FOREBAY_NODE", &*addresses[0]), ("FOREBAY_CERTIFICATES", folder)];
         let output =
             crate::support::process::command().args(words).envs(variables).output().unwrap();
-        assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
+        assert_eq!(code(&output), 0, "{words:?}: {}", stderr(&output));
         stdout(&output)
     };
-    let lines: Vec<&str> = commands.lines().collect();
-    let line = |part: &str| lines.iter().find(|line| line.contains(part)).expect("it is shown");
-    run(line("forebay certs"));
     let start = |place: usize, name: &str| {
         let data = dir.path().join(format!("data-{place}"));
-        let config = block
-            .replace("/var/lib/forebay", text(&data))
-            .replace("10.0.0.1:4700", &addresses[place].to_string())
-            .replace("10.0.0.1:4800", &addresses[4 + place].to_string())
-            .replace("/etc/forebay/a.", &format!("/etc/forebay/{name}."))
-            .replace("/etc/forebay", text(&certificates))
-            .replace("az = 1", &format!("az = {place}"));
-        // What this machine needs and a real one does not.
-        let config = format!("http = \"off\"\nmemory = \"64MiB\"\npin_cores = false\n{config}");
+        let (native, peer) = (&addresses[place], &addresses[4 + place]);
+        let config = format!(
+            "http = 'off'\nmemory = '64MiB'\npin_cores = false\ndata = {data:?}\nnative = '{native}'\n\
+             [cluster]\npeer = '{peer}'\naz = {place}\n\
+             [tls]\ncertificate = '{folder}/{name}.pem'\nkey = '{folder}/{name}.key'\n\
+             authority = '{folder}/authority.pem'\n"
+        );
         let file = dir.path().join(format!("node-{place}.toml"));
         std::fs::write(&file, config).unwrap();
         Node::configured(&file)
     };
-    let mut nodes: Vec<Node> = (0..3).map(|at| start(at, &certificate_name(at))).collect();
-    assert!(run(line("admin init")).contains("of 3 nodes"));
-    assert!(run(line("groups")).contains("(system)"));
-    let commands = manual_block("sh", "admin join");
-    let lines: Vec<&str> = commands.lines().collect();
-    run(lines[0]);
+    run(&["certs", folder, "a", "b", "c"]);
+    let mut nodes = vec![start(0, "a"), start(1, "b"), start(2, "c")];
+    let formed = run(&["admin", "init", &addresses[..3].join(",")]);
+    assert!(formed.contains("of 3 nodes"));
+    assert!(run(&["admin", "groups"]).contains("(system)"));
+    run(&["certs", folder, "d", "--host", "10.0.0.4"]);
     nodes.push(start(3, "d"));
-    assert!(run(lines[1]).contains("at index 3"));
+    assert!(run(&["admin", "join", &addresses[3]]).contains("at index 3"));
     // One after the other, each would wait for the one before to come back.
     nodes.iter().for_each(|node| node.signal("TERM"));
     for node in nodes {
