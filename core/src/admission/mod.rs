@@ -24,6 +24,13 @@
 //!
 //! Capacity belongs to the table, and follows the traffic. The serving shard enforces it, because
 //! only that shard knows a request's cost, and every request reaches it, with or without a router.
+//!
+//! After 1.5 s without a GAC server, each shard has a fixed share. A new leader then inherits neither burst capacity
+//! nor debt, and if one node leads all partitions, a mix of strongly and eventually consistent reads can exceed the
+//! capacity by two thirds.
+//!
+//! A write can be undercharged if the shard discovers a larger old item only at the next checkpoint. The metrics then
+//! count the difference, except for some rapid overwrites between two checkpoints.
 
 mod bucket;
 mod capacity;

@@ -29,6 +29,10 @@
 //! earlier attempts from then on. A router may skip the lookup only if it knows that no earlier attempt had an effect.
 //!
 //! No router knows when an SDK sent its earlier attempt. So an SDK's retry is executed whenever the leader lacks its id.
+//!
+//! The router derives a write's id from the SDK's invocation id, the access key, the request's body and the item's key.
+//! A write without the header gets a random id. While a router has half of its limit of requests in flight, a retry
+//! that needs a lookup gets status 500 instead.
 
 mod formats;
 mod recent;

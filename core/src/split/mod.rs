@@ -43,6 +43,10 @@
 //! | | the rest | cut | the first key of the upper half |
 //!
 //! Integers are little-endian. A decoder takes only what an encoder writes.
+//!
+//! A returning node takes its place in up to 255 children of one partition, or at least 13 if their borders are long
+//! keys. Beyond that, the older children first replace their replicas on that node, and need both other replicas until
+//! then.
 
 mod lineage;
 

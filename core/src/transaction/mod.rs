@@ -39,6 +39,11 @@
 //! | `locks` | [`Locks`]: the leader's index of its rows, and its watches |
 //! | `rows` | the stored formats |
 //! | `token` | the names of a token's receipts and claims |
+//!
+//! A different request with a principal's token is a mismatch if the earlier one has committed. If that was cancelled
+//! or is undecided, it runs, and at most one of the two commits. If the earlier one was for a single table that the new
+//! request does not name, it is a mismatch whatever the outcome, for 30 s longer. Requests are equal only if they name
+//! the same tables, so a table that was created again makes them differ.
 
 mod coordinator;
 mod evaluate;

@@ -3,6 +3,10 @@
 //! A copy of a cluster, such as one for a rehearsal, has the original's folder in its catalog. If the copy recorded its
 //! recovery there, readers would ignore the original's partitions. So a recovery claims the folder before it writes, as
 //! the nodes do.
+//!
+//! A cluster gets no claim if it runs on copied files, or if another cluster has claimed the folder since. If the lost
+//! system group has left unknown claims, the command first watches the folder for two upload intervals, to see whether
+//! a running cluster adds more.
 
 use std::time::Duration;
 

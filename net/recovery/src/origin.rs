@@ -1,4 +1,8 @@
 //! Chooses what a lost range continues from, and finds the time until which that is complete.
+//!
+//! A copy of a survivor has the writes of one storage replica. It lacks later writes that only a log replica had, and
+//! those behind a corrupt part of the WAL. If the archive has forked, a survivor is preferred to the earlier folder,
+//! even if that folder has later writes.
 
 use forebay_archive::{Archive, ClusterId, Recipe, TableKey, Timeline};
 use forebay_control::recover::{

@@ -1,4 +1,8 @@
 //! The objects that keep a second history out of a cluster's folder (**Rule (fork)**).
+//!
+//! A disk snapshot looks like its original. So before uploading, a node logs a claim in the system group and stores it
+//! in the folder, and a cluster that finds an unknown claim forks. After 30 s without a system leader, nodes upload
+//! without new claims.
 
 use forebay_core::archive::Claim;
 

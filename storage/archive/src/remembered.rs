@@ -1,4 +1,7 @@
 //! The restorable times that a cluster's system group stores, so that their loss is noticed.
+//!
+//! Within a minute, the cluster remembers each table's first restorable time, and also the last one of a deleted or
+//! excluded table: up to 10,000 times. So a folder that is emptied or put back is a gap and an alert.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,9 @@
 //! Finds a table's folders by its name, without reading the other tables' definitions.
 //!
 //! An entry only rules a folder out. A folder without one may have any name, so lost entries cost only time.
+//!
+//! The paths have a hash of each table's name, which is not encrypted. The cluster rebuilds the entries from the other
+//! objects.
 
 use std::collections::BTreeSet;
 

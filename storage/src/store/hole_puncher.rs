@@ -5,6 +5,8 @@
 //! of the spare space lies between pages, it starts the [page mover](super::page_mover).
 //!
 //! Invariant: a hole is punched only when both superblocks record it.
+//!
+//! Closing the gaps takes at least a minute for each GiB of the shard's data, and longer under heavy writes.
 
 use forebay_core::ids::ShardId;
 use forebay_core::planted::{self, Bug};

@@ -5,6 +5,10 @@
 //! checks later, because one mistaken recovery could then take a healthy cluster down.
 //!
 //! After `recover --replace`, the old cluster's nodes stop instead ([`succession`]).
+//!
+//! The check finds only nodes that are reachable during the start, and that accept the node's certificate. Nodes that
+//! have joined the new cluster do not know the old addresses. If both sides start at the same moment, they may serve
+//! for ten seconds before one or both exit.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

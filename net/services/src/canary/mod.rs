@@ -19,6 +19,11 @@
 //! | `schedule` | which paths are probed in which second |
 //! | `alarms` | raises an alarm when failures last |
 //! | `reports`, `state` | what it stores; what it knows at the moment |
+//!
+//! After a failure, a canary probes every second, and those probes count only for the alarms. Rare failures take longer
+//! to notice: the path from one router to one shard has a probe about every three seconds times the number of shards.
+//! The index and the stream have one partition, so their probes test only the indexer of the node that leads it. The
+//! spool, `canary.json`, holds up to two days of results.
 
 mod alarms;
 mod connections;

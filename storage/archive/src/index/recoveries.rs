@@ -5,6 +5,15 @@
 //!
 //! A *pending* record precedes that, and excludes no run by itself. It passes a doubt on to the command's next run, and
 //! to the first recovery of its keys, whose own record may never be written.
+//!
+//! A restore to a time before the recovery still returns the table as it was then, with any lost writes that the lost
+//! nodes have uploaded. The exception is a transaction whose home had a lost range: the lost nodes and the recovery may
+//! disagree on whether it has committed. So each recovered range's gap begins when the first such transaction locked
+//! its items.
+//!
+//! The record is missing after `--without-archive`, with credentials that can only read, or if root runs the command on
+//! another user's directory, whose nodes might be unable to read it. Until the range's first upload, a restore can then
+//! return the lost nodes' items, or a part of an interrupted transaction.
 
 use std::collections::BTreeMap;
 

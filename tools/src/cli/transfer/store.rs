@@ -1,4 +1,11 @@
 //! Writes the checked items of a source to a table in sorted runs, and records how far it is so that a killed import can resume.
+//!
+//! A run uses about 128 MiB of memory, and a file of up to 32 GiB. It leaves a tenth of that file system free, takes
+//! about a fifth of the rest at most, and does not use a tmpfs. With less space the runs are shorter, and the import
+//! writes more pages.
+//!
+//! An import writes to 16 hash ranges at a time. Items with one partition key are written together, so a large item
+//! collection loads at the rate of one partition, and a resumed import repeats it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -15,6 +15,12 @@
 //! A queue in arrival order can grow until all its requests time out, and each timeout brings a new connection. So once
 //! a client has hung up, its queue *sheds* until it is empty, or for a second at most: its stale requests are refused
 //! unread. While no client hangs up nothing is refused, because a loader with bounded concurrency only needs to wait.
+//!
+//! Strangers get one turn in four while other clients wait, and what those leave of three quarters of
+//! `connections_max`. Their unread requests take up to 128 MiB per thread, and as much again in the queue of large
+//! bodies. A request that names no access key of the cluster is refused once 64 KiB of its body have arrived, and no
+//! body is decompressed before its signature is checked. A client that knows the id of a key can still have the router
+//! hash large bodies, and displace other strangers' large first requests.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,8 @@
 //! Decides when a table is verified. A verification reads the entire table, so a large one waits until enough has
 //! changed, and an unchanged one for the *scrub*, which reads every object.
+//!
+//! A table of up to 16 MiB is verified after any change. Snapshots and backups are read back after they are written,
+//! and a snapshot again before older objects expire. The next scrub skips those objects.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! A backfill's run of rows. One that may use a temporary file lives on its own thread, because the pump's thread
 //! delivers the changes of all tables, and must not wait for a disk.
+//!
+//! A run has up to 2 GiB of one partition's rows. Without scratch space, or while more than two tables backfill on a
+//! shard, it ends when its memory is full. Sorting saves few leaves in an index that is many times larger than a run.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -14,6 +14,10 @@
 //! | `set` | runs one task for each job that is due |
 //! | `partitions` | the same for the jobs that the led partitions need |
 //! | this one | shares the state machine between a node's threads, and does the waiting |
+//!
+//! Backups, restores, exports, imports and the archive's verifications run in *slots*. Each kind may use one for every
+//! four shards, at least two and at most eight. All kinds together may use one more, and a restore always gets one. The
+//! job with the fewest running tasks comes first.
 
 mod partitions;
 mod schedule;
