@@ -426,7 +426,8 @@ async fn a_plans_run_restores_into_a_new_cluster_and_a_failing_plan_shows_in_hea
         stderr(&well(run(&lost, "restore shop-users --to copy --run daily"))).contains("1 item")
     );
 
-    well(run(&lost, "backup plan put typo --tables shpo-* --every 1s --keep 1d"));
+    let typo = well(run(&lost, "backup plan put typo --tables shpo-* --every 1s --keep 1d"));
+    assert!(stderr(&typo).contains("no table matches shpo-*"));
     wait_for("the report", || {
         stdout(&run(&lost, "jobs")).contains("backup plan typo: it has missed")
     });
@@ -487,7 +488,8 @@ async fn a_rollback_shows_its_changes_first_and_can_be_undone() {
     );
 
     let undo = stderr(&done).split('`').nth(1).unwrap().replace('\'', "");
-    well(run(undo.trim_start_matches("forebay ")));
+    assert!(!undo.contains("--yes"), "{undo}");
+    well(run(&format!("{} --yes", undo.trim_start_matches("forebay "))));
     assert_eq!(items(&node, "orders"), bad);
     node.stop();
 }

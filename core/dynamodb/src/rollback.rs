@@ -39,6 +39,8 @@ pub struct Rollback {
     pub id: String,
     /// The time of the state that it returns to.
     pub target_micros: u64,
+    /// The id of the backup that has that state, if it returns to one.
+    pub backup: Option<String>,
     /// The marked time, whose state it expects to find.
     pub mark_micros: u64,
     /// Its progress.
@@ -58,7 +60,7 @@ pub struct Counts {
     pub changed: u64,
     /// Those that only the marked state has.
     pub deleted: u64,
-    /// Those that were left alone, because they were written after the mark. The counts above omit them.
+    /// Those that were left alone, because they no longer equalled the mark's. The counts above omit them.
     pub overwritten: u64,
     /// Likewise those that the table rejects, for example because of an index that is newer than they are.
     pub rejected: u64,

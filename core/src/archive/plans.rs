@@ -87,8 +87,7 @@ pub struct RunSummary {
     pub time_micros: u64,
     /// When it began, on the clock by which items expire.
     pub begun_micros: u64,
-    /// Its plan's retention then. It applies once the plan is deleted.
-    pub retention_seconds: u64,
+
     /// The id of the run whose backups it reuses, if it reuses any.
     pub previous: Option<String>,
     /// How far it is.
@@ -104,12 +103,12 @@ pub struct RunSummary {
 }
 
 impl RunSummary {
-    /// When the run's retention ends, given the plans that exist.
+    /// When the run's retention ends. Without its plan it never does, because a plan's absence permits no deletion
+    /// (**Rule (evidence)**).
     #[must_use]
-    pub fn expiry_micros(&self, plans: &[BackupPlan]) -> u64 {
-        let plan = plans.iter().find(|it| it.name == self.plan);
-        let seconds = plan.map_or(self.retention_seconds, |it| it.retention_seconds);
-        self.begun_micros.saturating_add(seconds.saturating_mul(MICROS_PER_SECOND))
+    pub fn expiry_micros(&self, plans: &[BackupPlan]) -> Option<u64> {
+        let seconds = plans.iter().find(|it| it.name == self.plan)?.retention_seconds;
+        Some(self.begun_micros.saturating_add(seconds.saturating_mul(MICROS_PER_SECOND)))
     }
 
     /// The last complete one of a plan's runs.

@@ -177,7 +177,7 @@ impl SystemClient {
     }
 
     /// The definitions of all tables, as the archive stores them.
-    pub(super) async fn definitions(&self) -> Result<Vec<Definition>> {
+    pub async fn definitions(&self) -> Result<Vec<Definition>> {
         let (mut all, mut after) = (Vec::new(), 0);
         loop {
             let page = self

@@ -73,7 +73,7 @@ struct Worker {
 
 /// Serves backup calls, and never returns. The tasks that it spawns end when the thread's runtime is dropped, which may
 /// happen at any point. `report` is called regularly with the problems that no scheduler job shows: permanently failed
-/// backups, a failed search for unfinished ones, and the missed and failing runs of backup plans.
+/// backups, a failed search for unfinished ones, the missed and failing runs of backup plans, and failed rollbacks.
 pub async fn serve_calls(
     connect: Connect,
     id: ClusterId,
@@ -114,8 +114,10 @@ pub async fn serve_calls(
             let Worker { errors, failed, search_error, .. } = &*worker;
             let mut all =
                 problems(&errors.borrow(), &failed.borrow(), search_error.borrow().as_deref());
-            let of_plans = worker.services.get().map(|(planner, _)| planner.problems());
-            all.extend(of_plans.into_iter().flatten().take(FAILED_REPORTED_MAX));
+            if let Some((planner, rollbacks)) = worker.services.get() {
+                all.extend(planner.problems().into_iter().take(FAILED_REPORTED_MAX));
+                all.extend(rollbacks.problems().into_iter().take(FAILED_REPORTED_MAX));
+            }
             report(all);
             sleep(REPORT_INTERVAL).await;
         }

@@ -50,6 +50,12 @@ pub struct Summary {
     pub end_time: String,
     #[serde(default)]
     export_time: String,
+    /// The start of an incremental export's period.
+    #[serde(default, skip_serializing)]
+    pub export_from_time: String,
+    /// Its end.
+    #[serde(default, skip_serializing)]
+    pub export_to_time: String,
     pub item_count: u64,
     #[serde(default, rename = "manifestFilesS3Key")]
     manifest_files: String,
@@ -67,6 +73,8 @@ impl Summary {
             version: VERSION.to_owned(),
             export_type: Some("FULL_EXPORT".to_owned()),
             output_format: JSON.to_owned(),
+            export_from_time: String::new(),
+            export_to_time: String::new(),
             table_arn,
             start_time,
             end_time,

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::archive::{RunState, RunSummary};
 use forebay_core::planted::{self, Bug};
+use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use super::{Backups, check_id};
@@ -22,6 +23,8 @@ use crate::layout::ClusterId;
 const BEGUN: &str = "begun";
 const ENDED: &str = "ended";
 const EXPIRED: &str = "expired";
+/// Records that are read at a time.
+const READS_MAX: usize = 16;
 
 /// One run of a backup plan. Later releases must read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,11 +192,13 @@ impl Runs<'_> {
         }
         // This listing has begun after all the intents were stored. The first one may not have.
         others.extend(self.list().await?);
-        for id in others.keys().filter(|id| !expired.contains_key(*id)) {
-            if unneeded.is_empty() || planted::has(Bug::ExpireReusedBackup) {
-                break;
-            }
-            let run = self.read(id).await?.ok_or_else(changed)?;
+        let others = others.keys().filter(|id| !expired.contains_key(*id));
+        let mut others = stream::iter(others).map(|id| self.read(id)).buffered(READS_MAX);
+        while !unneeded.is_empty()
+            && !planted::has(Bug::ExpireReusedBackup)
+            && let Some(run) = others.next().await
+        {
+            let run = run?.ok_or_else(changed)?;
             run.tables.iter().for_each(|it| _ = unneeded.remove(&it.backup));
         }
         // Maintenance deletes the chunks, by each backup's own intent.
@@ -216,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_stored_run_keeps_its_fields() {
-        let golden = r#"{"summary":{"cluster":"01010101010101010101010101010101","id":"00000000000005-0000000a","plan":"daily","number":2,"time_micros":5000,"begun_micros":4000,"retention_seconds":60,"previous":"00000000000001-0000000b","state":"partial","tables":2,"reused":1,"missing":1,"failure":"table b: gone"},"tables":[{"name":"a","id":7,"time_micros":5000,"backup":"00000000000001-0000000c","is_reused":true},{"name":"b","id":8,"time_micros":5000,"backup":"00000000000005-0000000c","failure":"gone"}]}"#;
+        let golden = r#"{"summary":{"cluster":"01010101010101010101010101010101","id":"00000000000005-0000000a","plan":"daily","number":2,"time_micros":5000,"begun_micros":4000,"previous":"00000000000001-0000000b","state":"partial","tables":2,"reused":1,"missing":1,"failure":"table b: gone"},"tables":[{"name":"a","id":7,"time_micros":5000,"backup":"00000000000001-0000000c","is_reused":true},{"name":"b","id":8,"time_micros":5000,"backup":"00000000000005-0000000c","failure":"gone"}]}"#;
         let mut run: PlanRun = serde_json::from_str(golden).unwrap();
         run.summarize(true);
         assert_eq!(serde_json::to_string(&run).unwrap(), golden);

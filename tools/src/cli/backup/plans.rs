@@ -6,7 +6,7 @@ use forebay_core::archive::{
     ArchiveCommand, ArchiveState, BackupPlan, PlanCommand, RunState, RunSummary,
 };
 use forebay_core::plural::counted;
-use forebay_dynamodb::backup::BackupAction;
+use forebay_dynamodb::backup::{BackupAction, plan_covers};
 use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::console;
@@ -54,7 +54,7 @@ pub(super) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a plan; its runs expire as before, and its last complete one stays
+    /// Delete a plan; its runs no longer expire
     Delete {
         /// The plan's name
         name: String,
@@ -113,9 +113,10 @@ pub(super) async fn run(command: &Command, connection: &Connection) -> Result<()
             }
             let (runs, new) = (runs(&server, Some(name)).await?, std::slice::from_ref(&plan));
             let last = RunSummary::last_complete(&runs, name);
-            let is_lost = |it: &&RunSummary| {
-                it.expiry_micros(new) <= now_micros && now_micros < it.expiry_micros(&plans)
+            let is_over = |run: &RunSummary, plans: &[BackupPlan]| {
+                run.expiry_micros(plans).is_some_and(|it| it <= now_micros)
             };
+            let is_lost = |it: &&RunSummary| is_over(it, new) && !is_over(it, &plans);
             let lost = runs.iter().filter(is_lost).filter(|it| Some(*it) != last).count();
             if lost > 0 && !yes {
                 let message = format!(
@@ -131,6 +132,19 @@ pub(super) async fn run(command: &Command, connection: &Connection) -> Result<()
                 tables.join(","),
                 second(plan.start_micros)
             ));
+            let all = cluster.definitions().await?;
+            for pattern in tables {
+                let one = BackupPlan { tables: vec![pattern.clone()], ..plan.clone() };
+                if !all.iter().any(|it| plan_covers(&one, &it.record.name)) {
+                    console::note(&format!("warning: no table matches {pattern} yet"));
+                }
+            }
+            if last.is_some_and(|it| it.begun_micros >= plan.start_micros) {
+                console::note(&format!(
+                    "its next run is due at {}",
+                    second(plan.next_micros(now_micros))
+                ));
+            }
             Ok(())
         }
         Command::List { json } => {
@@ -145,7 +159,7 @@ pub(super) async fn run(command: &Command, connection: &Connection) -> Result<()
         Command::Delete { name } => {
             ask(&cluster, PlanCommand::Delete(name.clone())).await?;
             console::note(&format!(
-                "deleted the plan {name}; its last complete run stays until you run `forebay backup delete --run ID`"
+                "deleted the plan {name}; each of its runs stays until you run `forebay backup delete --run ID`"
             ));
             Ok(())
         }
@@ -216,6 +230,10 @@ pub(super) async fn list_runs(
         }
         Server::Here(_) => (runs(server, plan).await?, Vec::new()),
     };
+    let expiry = |run: &RunSummary| {
+        let is_last = RunSummary::last_complete(&runs, &run.plan).is_some_and(|it| it.id == run.id);
+        run.expiry_micros(&plans).filter(|_| !is_last).map(second)
+    };
     let state = |run: &RunSummary| match run.state {
         RunState::Running => "running",
         RunState::Complete => "complete",
@@ -231,12 +249,12 @@ pub(super) async fn list_runs(
             "tables": it.tables,
             "unchanged": it.reused,
             "missing": it.missing,
-            "expires": second(it.expiry_micros(&plans)),
+            "expires": expiry(it),
             "error": it.failure,
         })
     };
     let row = |it: &RunSummary| {
-        let (time, expires) = (second(it.time_micros), second(it.expiry_micros(&plans)));
+        let (time, expires) = (second(it.time_micros), expiry(it).unwrap_or("-".to_owned()));
         let (tables, reused) = ((it.tables - it.missing).to_string(), it.reused.to_string());
         vec![it.plan.clone(), it.id.clone(), time, state(it).to_owned(), tables, reused, expires]
     };

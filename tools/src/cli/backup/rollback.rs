@@ -25,7 +25,7 @@ const EXAMPLES: &str = "Examples:
   forebay rollback orders --time 2026-03-01T14:30:00Z --key a-1 --key a-2 --yes
   forebay rollback orders --run daily --yes                 to the last complete run of a backup plan
 
-Only the items that differ are written. An item that is written after the command has begun is left alone.";
+Only the items that differ are written. An item that a client changes meanwhile is left alone.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a call is repeated while the archive or a partition is unavailable.
@@ -101,16 +101,16 @@ async fn roll_back(
         RollbackRequest { token: host::runtime().random(), point, keys: values, is_preview: !yes };
     let begun = call(&calls, RollbackAction::Begin(request)).await?;
     let (target, mark) = (time(begun.target_micros), time(begun.mark_micros));
+    let target_backup = begun.backup.clone();
     let what = match keys.len() {
         0 => table.clone(),
         count => format!("{} of {table}", counted(count, "partition key")),
     };
     let quoted = keys.iter().map(|it| format!(" --key '{}'", it.replace('\'', r"'\''")));
-    let undo =
-        format!("forebay rollback {table} --time {mark}{} --yes", quoted.collect::<String>());
+    let undo = format!("forebay rollback {table} --time {mark}{}", quoted.collect::<String>());
     console::note(&match yes {
         true => format!(
-            "rolling back {what} to {target}; the nodes continue if this command ends. To undo it, run `{undo}`"
+            "rolling back {what} to {target}; the nodes continue if this command ends. `{undo}` would undo it, and also every later write"
         ),
         false => format!("comparing {what} with {target}"),
     });
@@ -131,9 +131,8 @@ async fn roll_back(
         false => format!("would add {added}, change {changed}, delete {deleted}\n"),
     });
     notes(&definition, counts, keys.is_empty(), *yes).iter().for_each(|it| console::note(it));
-    // A relative time would have moved on by the next command.
-    let fixed =
-        if moment.is_some() { format!(" with --time {target}, and") } else { ", and".to_owned() };
+    // By the next command, a relative time would have moved on, and a plan may have a newer run.
+    let fixed = target_backup.map_or(format!("--time {target}"), |id| format!("--backup {id}"));
     match yes {
         true if counts.rejected > 0 => {
             Err(Failure::new(Exit::Other, "not all items were rolled back"))
@@ -141,7 +140,7 @@ async fn roll_back(
         true => Ok(()),
         false => Err(Failure::new(
             Exit::NotAgreed,
-            format!("nothing was changed: repeat the command{fixed} add --yes"),
+            format!("nothing was changed: repeat the command with {fixed} --yes"),
         )),
     }
 }

@@ -347,7 +347,7 @@ const ALERTS: &[Alert] = &[
         "ForebayBackupFailing",
         "1m",
         "forebay_archive_backup_problems > 0",
-        "has a backup plan whose run is missed or failing, or a backup that has failed. `forebay jobs` shows why.",
+        "has a backup plan whose run is missed or failing, or a backup or a rollback that has failed. `forebay jobs` shows why.",
     ),
     soon(
         "ForebayArchivePinned",

@@ -36,7 +36,10 @@ pub(super) async fn run(args: &Args, connection: &Connection) -> Result<(), Fail
     let advice = match &*args.job {
         "backup" => return cancel_backup(args, &calls).await,
         "rollback" => return cancel_rollback(args, &calls).await,
-        "plan" => "; `forebay backup plan delete` ends a plan".to_owned(),
+        "plan" => {
+            "; `forebay backup plan delete` ends a plan, and `forebay backup delete --run` a run"
+                .to_owned()
+        }
         "export" => return cancel_export(args, &calls).await,
         "restore" | "import" => return cancel_load(args, connection, &calls).await,
         "backfill" => "; to end a backfill, delete its index".to_owned(),
@@ -119,7 +122,7 @@ async fn cancel_rollback(args: &Args, calls: &Calls<'_>) -> Result<(), Failure> 
     }
     let mark = time(ended.mark_micros);
     console::note(&format!(
-        "rollback {} has ended; a rollback to --time {mark} undoes its writes",
+        "rollback {} has ended; a rollback to --time {mark} would undo its writes, and also every later one",
         ended.id
     ));
     Ok(())

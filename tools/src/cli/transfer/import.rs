@@ -97,7 +97,23 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let nothing_stored = |failure| with_outcome(failure, "nothing was stored");
     if args.from.is_dir() {
         let folder = Folder::find(&args.from).map_err(nothing_stored)?;
-        if folder.summary().map_err(nothing_stored)?.is_incremental() {
+        let summary = folder.summary().map_err(nothing_stored)?;
+        if summary.is_incremental() {
+            if args.key.is_some()
+                || args.keep_last
+                || args.no_settings
+                || args.encoding.is_some()
+                || args.csv != csv::ReadOptions::default()
+            {
+                return Err(Failure::new(
+                    Exit::Usage,
+                    "an incremental export is applied to an existing table, and takes no options",
+                ));
+            }
+            console::note(&format!(
+                "applying the changes from {} to {}",
+                summary.export_from_time, summary.export_to_time
+            ));
             return increment::apply(&folder, &args.table, &args.connection);
         }
     }

@@ -713,7 +713,10 @@ impl Items {
         if caller.kind != Kind::Restore {
             groups.tables.check_is_open(group)?;
         }
-        if item.is_some() {
+        // A rollback is exempt, because its own deletes may be what frees the quota. A restore writes to a closed table.
+        let is_rollback =
+            caller.kind == Kind::Restore && groups.tables.check_is_open(group).is_ok();
+        if item.is_some() && !is_rollback {
             self.metering.quotas.check_bytes(groups, group)?;
         }
         let old_bytes = self.old_bytes(groups, caller, group);

@@ -76,13 +76,7 @@ impl Catalog {
                 );
                 return Err(BackupError::new(BackupFault::Invalid, message));
             }
-            // After a fork, the numbers begin anew.
-            let own = Vec::from_iter(
-                runs.iter().filter(|it| Some(it.cluster) == self.cluster_id()).cloned(),
-            );
-            let last = RunSummary::last_complete(&own, wanted)
-                .or(RunSummary::last_complete(&runs, wanted));
-            found = last.map(|it| (it.id.clone(), it.cluster));
+            found = RunSummary::last_complete(&runs, wanted).map(|it| (it.id.clone(), it.cluster));
         }
         let (id, folder) = found.ok_or_else(|| no_run(wanted))?;
         self.archive
@@ -114,11 +108,22 @@ impl Catalog {
         ))
     }
 
-    /// Records the intent to delete a run, unless a restore or a rollback reads one of its backups.
-    pub(super) async fn expire_run(&self, run: &RunSummary) -> Result<()> {
+    /// Records the intent to delete a run, unless a restore or a rollback reads one of its backups that the
+    /// run `kept` lacks.
+    pub(super) async fn expire_run(
+        &self,
+        run: &RunSummary,
+        kept: Option<&RunSummary>,
+    ) -> Result<()> {
         let runs = self.archive.backups_of(run.cluster).runs();
         let Some(stored) = runs.get(&run.id).await.map_err(of_archive)? else { return Ok(()) };
-        self.check_unread(|id| stored.backed_up().any(|it| it.backup == id)).await?;
+        let kept = match kept.filter(|it| it.id != run.id) {
+            Some(kept) => runs.get(&kept.id).await.map_err(of_archive)?,
+            None => None,
+        };
+        let has = |run: &PlanRun, id: &str| run.backed_up().any(|it| it.backup == id);
+        self.check_unread(|id| has(&stored, id) && !kept.as_ref().is_some_and(|it| has(it, id)))
+            .await?;
         runs.expire(&run.id).await.map_err(of_archive)
     }
 
@@ -139,10 +144,7 @@ impl Catalog {
             Err(Error::Corrupt { .. }) => backups.runs().expire(&id).await.map_err(of_archive)?,
             run => {
                 let run = run.map_err(of_archive)?.ok_or_else(missing)?.summary;
-                if let Some((cluster, own)) = &self.own {
-                    if run.state == RunState::Running && folder == *own {
-                        return in_use(format!("run {id} has not ended; see `forebay jobs`"));
-                    }
+                if let Some((cluster, _)) = &self.own {
                     let has_plan = cluster
                         .plans(PlanCommand::List)
                         .await?
@@ -159,7 +161,7 @@ impl Catalog {
                         ));
                     }
                 }
-                self.expire_run(&run).await?;
+                self.expire_run(&run, None).await?;
             }
         }
         if self.own.is_none() {
@@ -218,9 +220,11 @@ impl Catalog {
                     plan.is_resumed = true
                 }
                 _ => {
-                    let mut error = taken(&name, &found.source);
-                    error.message += ", or give the new tables other names with --prefix";
-                    return Err(error);
+                    let message = format!(
+                        "table {name} exists, and is not a restore of run {id}; to resume the restore of an earlier \
+                     run, name that run's id, or else give the new tables other names with --prefix"
+                    );
+                    return Err(BackupError { message, ..taken(&name, &found.source) });
                 }
             }
             match self.archive.table(found.source.key).await {

@@ -70,6 +70,8 @@ pub struct Planner {
     errors: RefCell<BTreeMap<String, String>>,
     /// The missed and partial runs.
     lacks: RefCell<Vec<String>>,
+    /// The plans that are making a run, by name.
+    due: JobSet<String>,
 }
 
 impl Planner {
@@ -90,6 +92,7 @@ impl Planner {
             unreadable,
             errors,
             lacks,
+            due: JobSet::default(),
         }
     }
 
@@ -113,7 +116,7 @@ impl Planner {
 
     /// Never returns, and may be dropped at any time. `copy` completes a backup that is small enough for one node.
     pub async fn run(&self, copy: impl AsyncFn(Backup, Recipe, &Job) -> Result<Backup>) {
-        let (due, upkeep) = (JobSet::<String>::default(), JobSet::default());
+        let (due, upkeep) = (&self.due, JobSet::default());
         let watch = async {
             loop {
                 // A system group that does not respond has alerts of its own.
@@ -215,6 +218,13 @@ impl Planner {
         {
             run.state = RunState::Partial;
         }
+        // An operator has deleted an unfinished run. Its copies must stop before its backups are deleted.
+        for run in known.iter().filter(|it| it.state == RunState::Running) {
+            if all.iter().all(|it| it.id != run.id) && unreadable.is_none() {
+                self.due.cancel(&run.plan);
+                self.errors.borrow_mut().remove(&run.plan);
+            }
+        }
         known.clone_from(&all);
         self.listed_at.set(Some(self.cluster.runtime().elapsed()));
         self.has_expired.set(has_expired);
@@ -228,7 +238,7 @@ impl Planner {
         let Orders { plans, now_micros, folders } = self.orders.borrow().clone();
         let mut is_postponed = self.unreadable.borrow().is_some();
         for run in schedule::expired(&plans, &runs, now_micros) {
-            match self.catalog.expire_run(run).await {
+            match self.catalog.expire_run(run, RunSummary::last_complete(&runs, &run.plan)).await {
                 Ok(()) => self.has_expired.set(true),
                 Err(error) if error.fault == BackupFault::BackupInUse => is_postponed = true,
                 Err(error) => return Err(error),
@@ -261,14 +271,19 @@ impl Planner {
             Some(unfinished) => unfinished.id.clone(),
             None => match plan.and_then(|it| Some((it, schedule::due(it, &runs, now_micros)?))) {
                 Some((plan, partial_runs)) => {
-                    self.begin(plan, &runs, failures > 0 && partial_runs == 0).await?
+                    // A new leader has not counted its predecessors' failures.
+                    let waited = plan
+                        .due_micros(now_micros)
+                        .map(|it| Duration::from_micros(now_micros - it));
+                    let has_failed = failures > 0 || waited > Some(2 * self.patience);
+                    self.begin(plan, &runs, has_failed && partial_runs == 0).await?
                 }
                 None => return Ok(()),
             },
         };
         self.list_runs().await?;
         // One table whose copy keeps failing must not cost the other tables their next run.
-        let is_next_due = plan.is_some_and(|it| schedule::due(it, &runs, now_micros).is_some());
+        let is_next_due = plan.is_none_or(|it| schedule::due(it, &runs, now_micros).is_some());
         self.finish(&id, failures >= FAILURES_MAX && is_next_due, copy).await?;
         self.list_runs().await.map(drop)
     }

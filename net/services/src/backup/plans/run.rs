@@ -33,6 +33,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A run's record is read whole, so it keeps only so much of each error.
 const FAILURE_CHARS_MAX: usize = 300;
 
+/// The passes over a run's tables. The large tables are copied last, because that may outlast the archive's retention.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Pin,
+    CopySmall,
+    CopyAll,
+}
+
 fn fail(table: &mut RunTable, why: &str) {
     table.failure = Some(why.chars().take(FAILURE_CHARS_MAX).collect());
 }
@@ -70,6 +78,7 @@ impl Planner {
             Some(previous) => stored.get(&previous.id).await.map_err(of_archive)?,
             None => None,
         };
+        let mut pause = RETRY_PAUSE;
         let mut run = loop {
             let run = job
                 .step(Box::pin(self.draft(plan, previous.as_ref(), deadline, may_be_partial)))
@@ -79,12 +88,17 @@ impl Planner {
                     if runtime.elapsed() < deadline
                         && self.orders.borrow().plans.contains(plan) =>
                 {
-                    runtime.sleep(RETRY_PAUSE).await
+                    runtime.sleep(pause).await;
+                    pause = (2 * pause).min(self.patience / 4);
                 }
                 run => break run?,
             }
         };
-        run.summary.number = runs.iter().map(|it| it.number).max().unwrap_or(0) + 1;
+        // After a fork, the numbers continue those of the old folder.
+        let inherited =
+            if runs.is_empty() { self.catalog.runs("", usize::MAX).await? } else { Vec::new() };
+        let earlier = runs.iter().chain(&inherited).filter(|it| it.plan == plan.name);
+        run.summary.number = earlier.map(|it| it.number).max().unwrap_or(0) + 1;
         stored.put(&run).await.map_err(of_archive)?;
         Ok(run.summary.id)
     }
@@ -102,8 +116,9 @@ impl Planner {
         let begun_micros = self.orders.borrow().now_micros;
         let mut marks =
             mark_together(&shards, runtime, &ids, MARK_PATIENCE.min(self.patience)).await;
-        // A table that was created meanwhile may have a part of a transaction, so the run must have it too.
-        let tables = self.tables_of(plan).await?;
+        // A table that was created meanwhile is left to the next run, so that a stream of new tables delays no run.
+        let mut tables = self.tables_of(plan).await?;
+        tables.retain(|it| marks.contains_key(&it.key.id));
         if tables.is_empty() {
             let message = format!("no table matches {}", plan.tables.join(","));
             return Err(BackupError::new(BackupFault::NoTable, message));
@@ -116,9 +131,7 @@ impl Planner {
         let patience = deadline.saturating_sub(runtime.elapsed()).max(self.patience / 10);
         let until = runtime.elapsed() + patience;
         let entries = (1..).zip(&tables).map(|(at, table)| {
-            let mark = marks
-                .remove(&table.key.id)
-                .unwrap_or(Err(Error::Behind("the table is new".to_owned())));
+            let mark = marks.remove(&table.key.id).expect("the others were left out");
             let mut entry = RunTable {
                 name: table.name().to_owned(),
                 id: table.key.id,
@@ -149,7 +162,7 @@ impl Planner {
             number: 0,
             time_micros,
             begun_micros,
-            retention_seconds: plan.retention_seconds,
+
             previous: previous
                 .filter(|_| tables.iter().any(|it| it.is_reused))
                 .map(|it| it.summary.id.clone()),
@@ -223,17 +236,18 @@ impl Planner {
             self.cluster.definitions().await?.into_iter().map(|it| (it.record.id.0, it)),
         );
         let mut result = Ok(());
-        // All large tables are pinned first, because copying one may outlast the archive's retention.
-        for copies in [false, true] {
+        for pass in [Pass::Pin, Pass::CopySmall, Pass::CopyAll] {
             let step = async |table: &mut RunTable| {
                 let live = live.get(&table.id).map(|it| ArchivedTable::new(self.id, it.clone()));
                 let done = async {
                     let backup = self.secure(summary, table, live).await.map_err(of_archive)?;
+                    let copies = pass == Pass::CopyAll
+                        || pass == Pass::CopySmall && backup.pinned_bytes.is_none();
                     if copies { self.copy(backup, table.time_micros, copy).await } else { Ok(()) }
                 };
                 match Box::pin(done).await {
                     Err(error)
-                        if gives_up && copies
+                        if gives_up && pass == Pass::CopyAll
                             || matches!(
                                 error.fault,
                                 BackupFault::Corrupt

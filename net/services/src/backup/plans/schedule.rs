@@ -9,6 +9,8 @@ use crate::backup::time;
 
 /// A partial run is repeated once in its interval. More repetitions could copy the other tables without end.
 const RUNS_PER_INTERVAL_MAX: usize = 2;
+/// How long a missed run is still reported after the next run, so that the alert also fires after an outage.
+const MISSED_REPORT_MICROS: u64 = 600_000_000;
 
 /// The plan's runs that began in the interval from `due_micros` on.
 fn runs_from<'a>(
@@ -28,8 +30,7 @@ pub(super) fn due(plan: &BackupPlan, runs: &[RunSummary], now_micros: u64) -> Op
         .then_some(states.len())
 }
 
-/// The runs to delete (**Rule (run expiry)**). A deleted plan keeps its last complete run too, because the absence
-/// of a plan does not show that an operator wants that.
+/// The runs to delete (**Rule (run expiry)**).
 pub(super) fn expired<'a>(
     plans: &[BackupPlan],
     runs: &'a [RunSummary],
@@ -44,10 +45,12 @@ pub(super) fn expired<'a>(
             || run.state == RunState::Running
             || runs.iter().any(is_reused)
     };
-    runs.iter().filter(|run| run.expiry_micros(plans) <= now_micros && !is_kept(run)).collect()
+    runs.iter()
+        .filter(|run| run.expiry_micros(plans).is_some_and(|it| it <= now_micros) && !is_kept(run))
+        .collect()
 }
 
-/// Why the plan lacks a backup that it should have by now. The next complete run ends the problem.
+/// Why the plan lacks a backup that it should have by now. A later complete run ends the problem.
 pub(super) fn problem(plan: &BackupPlan, runs: &[RunSummary], now_micros: u64) -> Option<String> {
     let due_micros = plan.due_micros(now_micros)?;
     let last_complete = RunSummary::last_complete(runs, &plan.name);
@@ -66,7 +69,9 @@ pub(super) fn problem(plan: &BackupPlan, runs: &[RunSummary], now_micros: u64) -
     }
     let missed_micros =
         due_micros.checked_sub(plan.interval_micros()).filter(|it| *it >= plan.start_micros)?;
-    let mut recent = runs_from(plan, runs, missed_micros).chain(runs_from(plan, runs, due_micros));
+    let later = runs_from(plan, runs, due_micros)
+        .filter(|it| it.begun_micros + MISSED_REPORT_MICROS <= now_micros);
+    let mut recent = runs_from(plan, runs, missed_micros).chain(later);
     recent.all(|it| it.state != RunState::Complete).then(|| {
         let last = last_complete.map_or("it has no complete run".to_owned(), |it| {
             format!("its last complete run is of {}", time(it.time_micros))
@@ -104,7 +109,7 @@ mod tests {
             number,
             time_micros: second * SECOND,
             begun_micros: second * SECOND,
-            retention_seconds: 50,
+
             previous: None,
             state,
             tables: 2,
@@ -134,7 +139,7 @@ mod tests {
         let mut all = runs(&[(100, Complete), (110, Complete), (120, Partial), (130, Running)]);
         assert_eq!([124, 125].map(|it| expired_at(&[plan()], &all, it)), [vec![], vec![100]]);
         assert_eq!(expired_at(&[plan()], &all, 9_000), [100, 120]);
-        assert_eq!([149, 150, 9_000].map(|it| expired_at(&[], &all, it).len()), [0, 1, 2]);
+        assert_eq!(expired_at(&[], &all, 9_000), [0; 0], "the plan was deleted");
         all[3].previous = Some("120".to_owned());
         assert_eq!(expired_at(&[plan()], &all, 9_000), [100]);
         let after_a_wrong_clock = runs(&[(9_000, Complete), (110, Complete)]);
@@ -151,12 +156,16 @@ mod tests {
             problem(&[(101, Complete)], 120)
                 .contains("missed the run that was due at 1970-01-01T00:01:50Z")
         );
-        assert_eq!(problem(&[(101, Complete), (131, Complete)], 132), "");
+        assert!(
+            problem(&[(101, Complete), (131, Complete)], 132).contains("missed"),
+            "after an outage"
+        );
+        assert_eq!(problem(&[(101, Complete), (131, Complete)], 142), "");
         assert!(
             problem(&[(101, Complete), (111, Partial)], 112)
                 .starts_with("run 111 lacks 1 of its 2")
         );
-        assert_eq!(problem(&[(111, Partial), (112, Complete)], 113), "");
+        assert_eq!(problem(&[(101, Partial), (102, Complete)], 113), "");
     }
 
     forebay_core::catches! {

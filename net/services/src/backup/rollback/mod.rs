@@ -9,11 +9,12 @@
 //!
 //! Both states come from the archive, so the comparison neither loads the table nor races its writers. A preview is
 //! the same job without the writes. The writes are ordinary ones, so indexes, streams, other regions and the archive
-//! follow, and a rollback to the mark undoes them.
+//! follow, and a rollback to the mark undoes them, together with every other write since.
 //!
 //! The node that leads the system group coordinates, and any node performs the [tasks](task). The request and its mark
 //! are stored in the archive, so a new leader continues with the same mark. A write that is repeated finds the
-//! target's item, and changes nothing.
+//! target's item, and changes nothing. The condition compares values, so a repeated write does replace an item that a
+//! client has meanwhile set back to its marked state.
 
 mod task;
 
@@ -29,7 +30,7 @@ use forebay_core::key::KeyBuf;
 use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
 use forebay_dynamodb::rollback::{Counts, KEYS_MAX, Rollback, RollbackAction, RollbackRequest};
-use futures_util::future::join;
+use futures_util::future::{join, select};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -45,6 +46,8 @@ const KIND: &str = "rollback";
 const CALL_PATIENCE: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(4)];
 /// How long one attempt waits for the archive to reach the mark.
 const MARK_PATIENCE: Duration = Duration::from_secs(30);
+/// A preview ends if its command has not asked about it for so long.
+const PREVIEW_PATIENCE: Duration = Duration::from_secs(90);
 /// A deposed leader may still begin a rollback, so the search is repeated, at doubling intervals.
 const SEARCH_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(3_600)];
 /// How long a record stays after its end, for a command that asks late.
@@ -69,6 +72,22 @@ impl Record {
     /// Whether it changes, or has changed, the table of this name.
     fn writes(&self, table: &str) -> bool {
         self.table.name() == table && !self.request.is_preview
+    }
+
+    /// Why it has left its table partly rolled back, unless it was cancelled or the table is gone.
+    fn failure(&self) -> Option<String> {
+        let why = match self.status.outcome.as_ref()? {
+            Ok(counts) if counts.rejected > 0 => {
+                format!("the table has rejected {} of its items", counts.rejected)
+            }
+            Err(error)
+                if !matches!(error.fault, BackupFault::TableInUse | BackupFault::NoTable) =>
+            {
+                error.message.clone()
+            }
+            _ => return None,
+        };
+        Some(format!("the rollback of {} has failed, and may be partly done: {why}", self.target))
     }
 }
 
@@ -106,6 +125,9 @@ pub struct Rollbacks {
     running: JobSet<(String, String)>,
     /// The coordinator and the last error of each that runs here, by id.
     progress: RefCell<BTreeMap<String, (Coordinator, Option<String>)>>,
+    /// When a call last asked about each that runs here, by id.
+    asked: RefCell<BTreeMap<String, Duration>>,
+    failures: RefCell<Vec<String>>,
 }
 
 impl Rollbacks {
@@ -113,9 +135,9 @@ impl Rollbacks {
     #[must_use]
     pub fn new(catalog: Catalog) -> Rollbacks {
         let (cluster, id) = catalog.own.clone().expect("only a cluster has live tables");
-        let (records, (ended, running, progress)) =
+        let (records, (ended, running, progress, asked, failures)) =
             (JobRecords::new(&catalog.archive, id, KIND), Default::default());
-        Rollbacks { catalog, cluster, id, records, ended, running, progress }
+        Rollbacks { catalog, cluster, id, records, ended, running, progress, asked, failures }
     }
 
     /// Never returns, and may be dropped at any time.
@@ -159,7 +181,20 @@ impl Rollbacks {
             ended.extend(record.clone().filter(|it| it.ended_micros.is_some()).map(|it| (id, it)));
             all.extend(record);
         }
+        self.note_failures(ended);
         Ok(all)
+    }
+
+    fn note_failures(&self, ended: &BTreeMap<String, Record>) {
+        let writing = ended.values().filter(|it| !it.request.is_preview);
+        let last = BTreeMap::from_iter(writing.map(|it| (it.table.key.id, it)));
+        self.failures.replace(last.into_values().filter_map(Record::failure).collect());
+    }
+
+    /// The tables whose last rollback has failed. Its command may have ended long before.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        self.failures.borrow().clone()
     }
 
     fn start(&self, record: &Record) {
@@ -196,11 +231,14 @@ impl Rollbacks {
                 let cancelled = BackupError::new(BackupFault::TableInUse, "it was cancelled");
                 let record = self.end(table, &id, Err(cancelled)).await?;
                 self.running.cancel(&(id.clone(), table.to_owned()));
-                self.progress.borrow_mut().remove(&id);
+                self.forget(&id);
                 record
             }
         };
         if record.ended_micros.is_none() {
+            self.asked
+                .borrow_mut()
+                .insert(record.status.id.clone(), self.cluster.runtime().elapsed());
             self.start(&record);
         }
         let mut status = record.status;
@@ -221,6 +259,10 @@ impl Rollbacks {
             return Ok(repeated.clone());
         }
         if let Some(other) = all.iter().find(|it| it.writes(name) && it.ended_micros.is_none()) {
+            // The repetition of an interrupted command only watches.
+            if (RollbackRequest { token: other.request.token, ..request }) == other.request {
+                return Ok(other.clone());
+            }
             let message = format!(
                 "the nodes are rolling back {}; wait for that in `forebay jobs`, or run `forebay jobs cancel {name} rollback`",
                 other.target
@@ -270,6 +312,7 @@ impl Rollbacks {
         let status = Rollback {
             id,
             target_micros: target.time_micros,
+            backup: target.backup.clone(),
             mark_micros,
             permille: 0,
             error: None,
@@ -286,12 +329,17 @@ impl Rollbacks {
 
     /// Stores a rollback's outcome, unless it has one.
     async fn end(&self, table: &str, id: &str, outcome: Result<Counts>) -> Result<Record> {
-        let _ended = self.ended.lock().await;
+        let mut ended = self.ended.lock().await;
         let mut record = self.get(table, id).await?;
         if record.ended_micros.is_none() {
             (record.status.outcome, record.ended_micros) =
                 (Some(outcome), Some(self.cluster.runtime().now_micros()));
             self.records.end(id, &record).await.map_err(of_archive)?;
+            if let Some(outcome) = record.status.outcome.as_ref().filter(|_| record.writes(table)) {
+                tracing::info!(?outcome, "rollback {id} of {} has ended", record.target);
+            }
+            ended.insert(id.to_owned(), record.clone());
+            self.note_failures(&ended);
         }
         Ok(record)
     }
@@ -305,11 +353,10 @@ impl Rollbacks {
             if record.ended_micros.is_some() {
                 return Ok(());
             }
-            match self
-                .cluster
-                .unless_reported(Box::pin(self.attempt(&record, &coordinator)).await)
-                .await
-            {
+            let (attempt, abandoned) =
+                (Box::pin(self.attempt(&record, &coordinator)), Box::pin(self.abandoned(&record)));
+            let outcome = select(attempt, abandoned).await.factor_first().0;
+            match self.cluster.unless_reported(outcome).await {
                 Err(error)
                     if matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull) =>
                 {
@@ -325,7 +372,31 @@ impl Rollbacks {
                 .borrow_mut()
                 .insert(id.clone(), (coordinator.clone(), Some(error.message)));
         }
-        self.progress.borrow_mut().remove(&id);
+        self.forget(&id);
+    }
+
+    fn forget(&self, id: &str) {
+        self.progress.borrow_mut().remove(id);
+        self.asked.borrow_mut().remove(id);
+    }
+
+    /// Fails once no command watches a preview. For any other rollback it never returns.
+    async fn abandoned(&self, record: &Record) -> Result<Counts> {
+        let runtime = self.cluster.runtime();
+        loop {
+            let asked = *self
+                .asked
+                .borrow_mut()
+                .entry(record.status.id.clone())
+                .or_insert(runtime.elapsed());
+            if record.request.is_preview && runtime.elapsed() > asked + PREVIEW_PATIENCE {
+                return Err(BackupError::new(
+                    BackupFault::TableInUse,
+                    "its command has stopped asking",
+                ));
+            }
+            runtime.sleep(PREVIEW_PATIENCE / 4).await;
+        }
     }
 
     async fn attempt(&self, record: &Record, coordinator: &Coordinator) -> Result<Counts> {

@@ -17,6 +17,16 @@ impl Setup {
         Catalog { archive: self.archive.clone(), own: Some((cluster, TABLE.cluster)), only: None }
     }
 
+    fn put_plan(&self, intervals: u64, start_micros: u64) {
+        self.model.plans.borrow_mut().push(BackupPlan {
+            name: "daily".to_owned(),
+            tables: vec!["ord*".to_owned()],
+            start_micros,
+            interval_seconds: INTERVAL_SECONDS,
+            retention_seconds: intervals * INTERVAL_SECONDS,
+        });
+    }
+
     /// Runs `test` beside the pumps and a planner. The plan begins now, and keeps each run for so many intervals.
     fn run_plan(&self, intervals: u64, test: impl AsyncFnOnce(&Planner)) {
         let planner = Planner::new(self.catalog(), Duration::from_secs(4));
@@ -24,14 +34,7 @@ impl Setup {
             copy_backup(&self.archive, &backup, &recipe, None).await.map_err(of_archive)
         };
         self.run(async |_| {
-            let start_micros = self.settle().await;
-            self.model.plans.borrow_mut().push(BackupPlan {
-                name: "daily".to_owned(),
-                tables: vec!["ord*".to_owned()],
-                start_micros,
-                interval_seconds: INTERVAL_SECONDS,
-                retention_seconds: intervals * INTERVAL_SECONDS,
-            });
+            self.put_plan(intervals, self.settle().await);
             self.run_tasks_beside(beside(planner.run(copy), test(&planner))).await;
         });
     }
@@ -134,12 +137,60 @@ fn a_plan_whose_runs_fail_is_reported_and_keeps_its_last_complete_run() {
         assert_eq!(setup.await_run(1).await, first);
 
         setup.model.partitions.borrow_mut()[0].leader = leader;
-        assert_eq!(setup.await_run(2).await.summary.state, RunState::Complete);
+        assert_eq!(setup.await_run(3).await.summary.state, RunState::Complete);
         setup.world.pause(3000).await;
         assert_eq!(
             (planner.problems(), setup.paths(&format!("runs/{}", first.summary.id))),
             (vec![], vec![])
         );
+    });
+}
+
+#[test]
+fn the_runs_of_a_deleted_plan_stay_until_an_operator_deletes_them() {
+    let setup = Setup::new(6);
+    setup.run_plan(2, async |planner| {
+        let second = setup.await_run(2).await;
+        setup.model.plans.borrow_mut().clear();
+        setup.world.pause(5000 * INTERVAL_SECONDS).await;
+        assert_eq!(setup.paths(".ended").len(), 2);
+        setup
+            .catalog()
+            .serve(BackupCall::of_operator("", BackupAction::DeleteRun(second.summary.id)))
+            .await
+            .unwrap();
+        planner.note_change();
+        setup.world.pause(3000).await;
+        assert_eq!((setup.paths(".ended").len(), setup.await_run(1).await.summary.number), (1, 1));
+    });
+}
+
+#[test]
+fn an_operator_stops_an_unfinished_run_by_deleting_it() {
+    let setup = Setup::new(7);
+    let planner = Planner::new(setup.catalog(), Duration::from_secs(4));
+    let copy = async |_: Backup, _: Recipe, _: &Job| std::future::pending().await;
+    setup.run(async |_| {
+        setup.put_plan(100, setup.settle().await);
+        let test = async {
+            setup.world.pause(10_000).await;
+            let list = BackupCall::of_operator("", BackupAction::ListRuns { after: String::new() });
+            let id = setup.catalog().serve(list).await.unwrap().runs.remove(0).id;
+            setup.model.plans.borrow_mut().clear();
+            setup.world.pause(2000).await;
+            setup
+                .catalog()
+                .serve(BackupCall::of_operator("", BackupAction::DeleteRun(id)))
+                .await
+                .unwrap();
+            planner.note_change();
+            setup.world.pause(3000).await;
+            assert_eq!(
+                (setup.paths("/backup-runs/"), setup.paths("/backups/"), planner.problems()),
+                (vec![], vec![], vec![])
+            );
+        };
+        beside(planner.run(copy), test).await;
     });
 }
 
