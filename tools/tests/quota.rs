@@ -76,7 +76,7 @@ fn a_quota_binds_every_way_to_write_and_the_operator_sees_who_uses_what() {
     assert!(is_refused("CreateTable", &table("shop-b")));
     let described = describe().unwrap();
     assert_eq!(described["Quota"]["MaxBytes"], 50_000);
-    assert_eq!(described["OnDemandThroughput"]["MaxWriteRequestUnits"], 900);
+    assert_eq!(described["Quota"]["MaxWriteUnits"], 900);
 
     // The items alone stay below the quota, but not with their index and stream.
     let id = |id: u32| json!({"id": {"S": id.to_string()}});
@@ -135,6 +135,12 @@ fn a_quota_binds_every_way_to_write_and_the_operator_sees_who_uses_what() {
         &json!({"TransactItems": [{"Delete": removal(2)}, {"Delete": removal(3)}]}),
     )
     .unwrap();
+    // An error would mean that the batch had no effect.
+    let mixed =
+        json!([{"PutRequest": {"Item": put(4)["Item"]}}, {"DeleteRequest": {"Key": id(5)}}]);
+    let left = call("BatchWriteItem", &json!({"RequestItems": {"shop-a": mixed}})).unwrap();
+    assert_eq!(left["UnprocessedItems"]["shop-a"], json!([mixed[0]]));
+    assert!(call("PutItem", &put(11)).unwrap_err().contains("streams hold"));
     admin(&nodes, "quota shop-* --bytes none");
     wait_for("open", || call("PutItem", &put(11)).is_ok());
     let limit = ["table", "shop-a", "--read-units", "7", "--write-units", "8", "--node", &node];
@@ -142,5 +148,15 @@ fn a_quota_binds_every_way_to_write_and_the_operator_sees_who_uses_what() {
     let units = json!({"ReadCapacityUnits": 500, "WriteCapacityUnits": 500});
     let _ = call("UpdateTable", &json!({"TableName": "shop-a", "ProvisionedThroughput": units}));
     assert_eq!(describe().unwrap()["ProvisionedThroughput"]["WriteCapacityUnits"], 8);
+
+    // A deleted table's stream counts, until the quota needs its space.
+    call("DeleteTable", &json!({"TableName": "shop-a"})).unwrap();
+    let usage = || admin(&nodes, "quota")[0].clone();
+    wait_for("only the stream left", || {
+        let it = usage();
+        it["used_bytes"] == it["stream_bytes"] && it["used_bytes"].as_u64() >= Some(20_000)
+    });
+    admin(&nodes, "quota shop-* --bytes 10KB");
+    wait_for("dropped", || usage()["used_bytes"] == 0);
     nodes.stop();
 }

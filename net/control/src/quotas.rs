@@ -11,10 +11,24 @@
 //! under a quota sends nothing.
 
 use forebay_core::admission::{Quota, QuotaId};
+use forebay_core::size::ByteSize;
 use serde::{Deserialize, Serialize};
 
 /// The most partitions in one [`UsageReport`].
 pub const REPORTED_PARTITIONS_MAX: usize = 1024;
+
+/// What frees a quota's bytes. A deleted item can add as much to a stream as it frees.
+#[must_use]
+pub fn advice(stream_bytes: u64) -> String {
+    let streams = match stream_bytes {
+        0 => String::new(),
+        bytes => format!(
+            "; streams hold {}, which deletes of items add to and `forebay tail --set-retention` frees",
+            ByteSize(bytes)
+        ),
+    };
+    format!("ask an operator to raise the quota, or delete tables or items{streams}")
+}
 
 /// An admin command about quotas, for the system group's leader. Each is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +50,8 @@ pub struct QuotaUsage {
     pub quota: Quota,
     /// As of the last checkpoints.
     pub used_bytes: u64,
+    /// The streams' part of those.
+    pub stream_bytes: u64,
     /// The writes since then, each in full.
     pub unmerged_bytes: u64,
     /// Without indexes and streams.
@@ -75,6 +91,8 @@ pub struct QuotaState {
     pub quota: Quota,
     /// The partitions of all its tables. Without GAC servers, shards divide the units by these.
     pub partitions: u64,
+    /// The bytes of their streams.
+    pub stream_bytes: u64,
     /// The unmerged writes may exceed the quota's bytes, or may have freed some.
     pub wants_checkpoints: bool,
     /// Whether to refuse Puts and Updates. None while a new leader does not know.

@@ -141,8 +141,8 @@ impl Requested {
 }
 
 impl Table {
-    /// Adds the table's quota to its description. SDKs drop the member `Quota`, which DynamoDB lacks, so an on-demand
-    /// table also shows the quota's units as its maxima, unless its own are lower.
+    /// Adds the table's quota to its description. No member of DynamoDB's holds it, because Terraform and tools that copy
+    /// a table would take it for the table's own setting.
     pub(super) fn describe_quota(&self, description: &mut Value) {
         let Some(quota) = &self.quota else { return };
         description["Quota"] = json!({
@@ -152,14 +152,6 @@ impl Table {
             "MaxReadUnits": quota.read_units,
             "MaxWriteUnits": quota.write_units,
         });
-        let own = self.settings.throughput(None).on_demand_max;
-        for ((member, own), units) in ON_DEMAND_MEMBERS.into_iter().zip(own).zip(quota.units()) {
-            let binds =
-                |units: &u64| self.billing() == Capacity::OnDemand && (own == 0 || *units < own);
-            if let Some(units) = units.filter(binds) {
-                description[ON_DEMAND][member] = json!(units);
-            }
-        }
     }
 
     /// Adds both settings to the description of an index, or of the table. Terraform waits for the warm one's status.

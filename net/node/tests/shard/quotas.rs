@@ -9,7 +9,9 @@ use forebay_core::message::{
     AdminRequest, BatchOperation, ConfigureTableRequest, ConfigureTarget, DeleteTableRequest,
     Envelope, ErrorCode, Kind, Report,
 };
-use forebay_core::table::{TableRecord, TableSettings};
+use forebay_core::table::{
+    Features, Index, KeySchema, KeyType, Projected, TableRecord, TableSettings,
+};
 use forebay_core::time::Nanos;
 use forebay_net::admin::{AdminAnswer, AdminCommand, RestoreCommand};
 use forebay_net::audit::Log;
@@ -207,12 +209,81 @@ fn a_quota_counts_created_and_restored_tables_and_overlaps_no_other() {
         )
     };
     assert!(is_over_quota(&restore(sim, "shop-b", QUOTA_BYTES + 1)));
-    restore(sim, "shop-b", 1).table();
+    set_quota(sim, Quota { tables: Some(3), bytes: Some(QUOTA_BYTES), ..shop() });
+    restore(sim, "shop-b", QUOTA_BYTES * 3 / 5).table();
+    assert!(is_over_quota(&restore(sim, "shop-c", QUOTA_BYTES * 3 / 5)));
+    set_quota(sim, Quota { tables: Some(2), ..shop() });
     assert!(is_over_quota(&restore(sim, "shop-c", 1)));
     assert!(is_over_quota(&sim.call(client, &create_table("shop-c", b'S', None, 1))));
     sim.create_table("mail", None, 1);
     sim.call(client, &DeleteTableRequest { name: "shop-a" });
     sim.create_table("shop-c", None, 1);
+}
+
+#[test]
+fn a_new_index_needs_space_for_its_backfill() {
+    let Teams { mut sim, clients, tables } = Teams::full();
+    let used_bytes = usage(&mut sim).used_bytes;
+    // The table has half of the bytes, so there is space for one copy of it.
+    let mut declare = |quota_tenths, names: &[&str], revision| {
+        set_quota(&mut sim, Quota { bytes: Some(used_bytes * quota_tenths / 10), ..shop() });
+        let index = |name: &&str| Index {
+            name: (*name).to_owned(),
+            schema: KeySchema::partition_only("v", KeyType::S).into(),
+            projected: Projected::All,
+            is_local: false,
+            declared_capacity: None,
+        };
+        let features =
+            Features { indexes: names.iter().map(index).collect(), ..Features::default() };
+        let settings = bytes(
+            &TableSettings { revision, features, ..Default::default() }.add_to(Default::default()),
+        );
+        let table = ConfigureTarget::Existing(tables[0]);
+        sim.call(
+            clients[0],
+            &ConfigureTableRequest { table, settings: &settings, enforce_capacity: false },
+        )
+    };
+    assert!(is_over_quota(&declare(12, &["one"], 1)));
+    assert_eq!(declare(17, &["one"], 1).code(), None);
+    assert!(is_over_quota(&declare(17, &["one", "two"], 2)));
+}
+
+#[test]
+fn a_full_quota_stays_full_while_leaders_move() {
+    let mut cluster =
+        Cluster::with_config(SimConfig { audits: false, shards: 1, ..CONFIG }, 5, &[0, 1, 2], 3);
+    let table = cluster.create_table("shop-a", 1);
+    let (id, group) = (table.id.0, table.partitions[0].group);
+    let quota = QuotaCommand::Set(Quota { bytes: Some(50 * ITEM_BYTES), ..shop() });
+    let system_leader = cluster.leader_of(GroupId::SYSTEM);
+    assert_eq!(
+        cluster.admin(system_leader, &AdminCommand::Quotas(quota)),
+        Some(AdminAnswer::Accepted)
+    );
+    // For six seconds.
+    let write = |cluster: &mut Cluster| {
+        let is_written = |number: &u64| {
+            cluster.millis(100);
+            let leader = cluster.leader_of(group);
+            cluster
+                .ask(leader, &put(id, &large(*number)))
+                .is_some_and(|it| it.0 == Kind::WriteReply)
+        };
+        (0..60).filter(is_written).count()
+    };
+    assert!(write(&mut cluster) >= 45);
+    cluster.millis(10_000);
+    for group in [group, GroupId::SYSTEM, group] {
+        let old = cluster.leader_of(group);
+        cluster.admin(
+            old,
+            &AdminCommand::MoveLeader { group: group.0, to: 256 * ((old as u32 + 1) % 3) },
+        );
+        assert_eq!(write(&mut cluster), 0);
+        assert_ne!(cluster.leader_of(group), old);
+    }
 }
 
 #[test]

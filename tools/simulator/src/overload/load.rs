@@ -18,7 +18,7 @@ pub(super) enum Operation {
     /// The same for the next 25 keys in order.
     BatchPut,
     Get,
-    /// Creates the table with so many write units.
+    /// Creates the table with so many read and write units.
     Create(u64),
     /// Gives the table so many write units.
     Provision(u64),
@@ -208,7 +208,7 @@ impl Stream {
                 format!(
                     r#""TableName":"{table}","KeySchema":[{{"AttributeName":"id","KeyType":"HASH"}}],
                     "AttributeDefinitions":[{{"AttributeName":"id","AttributeType":"S"}}],
-                    "ProvisionedThroughput":{{"ReadCapacityUnits":1,"WriteCapacityUnits":{units}}}"#
+                    "ProvisionedThroughput":{{"ReadCapacityUnits":{units},"WriteCapacityUnits":{units}}}"#
                 ),
             ),
         };

@@ -116,14 +116,15 @@ fn table(quotas: &[QuotaUsage]) -> String {
         return "no quotas; see `forebay admin quota --help`\n".to_owned();
     }
     let width = quotas.iter().map(|it| it.quota.pattern.len()).fold("pattern".len(), usize::max);
-    let line = |[pattern, bytes, unmerged, tables, reads, writes, state]: [&str; 7]| {
+    let line = |[pattern, bytes, streams, unmerged, tables, reads, writes, state]: [&str; 8]| {
         let line = format!(
-            "{pattern:width$}  {bytes:24}  {unmerged:10}  {tables:12}  {reads:10}  {writes:11}  {state}"
+            "{pattern:width$}  {bytes:24}  {streams:10}  {unmerged:10}  {tables:12}  {reads:10}  {writes:11}  {state}"
         );
         line.trim_end().to_owned() + "\n"
     };
     let row = |usage: &QuotaUsage| {
-        let QuotaUsage { quota, used_bytes, unmerged_bytes, used_tables, is_full } = usage;
+        let QuotaUsage { quota, used_bytes, stream_bytes, unmerged_bytes, used_tables, is_full } =
+            usage;
         let of = |max: Option<String>| max.map(|it| format!(" of {it}")).unwrap_or_default();
         let [reads, writes] =
             quota.units().map(|it| it.map_or("-".to_owned(), |it| it.to_string()));
@@ -134,6 +135,7 @@ fn table(quotas: &[QuotaUsage]) -> String {
                 ByteSize(*used_bytes),
                 of(quota.bytes.map(|it| ByteSize(it).to_string()))
             ),
+            &ByteSize(*stream_bytes).to_string(),
             &ByteSize(*unmerged_bytes).to_string(),
             &format!("{used_tables}{}", of(quota.tables.map(|it| it.to_string()))),
             &reads,
@@ -141,7 +143,16 @@ fn table(quotas: &[QuotaUsage]) -> String {
             if *is_full { "full: Puts and Updates fail" } else { "" },
         ])
     };
-    let head = line(["pattern", "stored", "unmerged", "tables", "read units", "write units", ""]);
+    let head = line([
+        "pattern",
+        "stored",
+        "in streams",
+        "unmerged",
+        "tables",
+        "read units",
+        "write units",
+        "",
+    ]);
     head + &String::from_iter(quotas.iter().map(row))
 }
 

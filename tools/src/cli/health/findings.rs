@@ -103,15 +103,17 @@ pub(super) fn of(facts: &Facts) -> Vec<Finding> {
     });
     let jobs = jobs.chain(facts.jobs.problems.iter().cloned());
     all.extend(jobs.map(|text| warning(Kind::Job, format!("{text}. See `forebay jobs`."))));
-    all.extend(facts.quotas.iter().filter(|it| it.is_full).map(|it| {
-        let advice = "Delete some of their items, or raise it with `forebay admin quota`.";
-        warning(
-            Kind::Quota,
-            format!(
-                "The quota {} is full, so its tables refuse Puts and Updates. {advice}",
-                it.quota.pattern
-            ),
-        )
+    all.extend(facts.quotas.iter().filter_map(|it| {
+        let state = match it.used_bytes.saturating_mul(100) / it.quota.bytes?.max(1) {
+            _ if it.is_full => "full, so its tables refuse Puts and Updates".to_owned(),
+            percent @ 90.. => format!("{percent} % full"),
+            _ => return None,
+        };
+        let text = format!(
+            "The quota {} is {state}. See or raise it with `forebay admin quota`.",
+            it.quota.pattern
+        );
+        Some(warning(Kind::Quota, text))
     }));
     all.sort_by_key(|it| (it.severity, it.kind));
     // Several nodes report the same slow node, or the same alarm.

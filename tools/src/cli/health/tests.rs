@@ -1,6 +1,8 @@
 //! The verdict for each kind of fault, from the facts that such a cluster reports.
 
+use forebay_core::admission::Quota;
 use forebay_net::admin::NodeSeen;
+use forebay_net::quotas::QuotaUsage;
 use forebay_net::replication::Cause;
 use serde_json::json;
 
@@ -49,17 +51,15 @@ fn a_healthy_cluster_gets_one_line() {
 }
 
 #[test]
-fn a_quota_is_a_warning_only_while_it_is_full() {
-    let quota =
-        forebay_core::admission::Quota { pattern: "shop-*".to_owned(), ..Default::default() };
-    let usage = |is_full| forebay_net::quotas::QuotaUsage {
-        quota: quota.clone(),
-        is_full,
-        ..Default::default()
+fn a_quota_is_a_warning_once_it_is_almost_full() {
+    let verdict = |used_bytes, is_full| {
+        let quota = Quota { pattern: "shop-*".to_owned(), bytes: Some(100), ..Quota::default() };
+        let quotas = vec![QuotaUsage { quota, used_bytes, is_full, ..QuotaUsage::default() }];
+        lines(&Facts { quotas, ..healthy(3) }).remove(0)
     };
-    assert!(lines(&Facts { quotas: vec![usage(false)], ..healthy(3) })[0].starts_with("OK"));
-    let facts = Facts { quotas: vec![usage(true)], ..healthy(3) };
-    assert!(lines(&facts)[0].starts_with("WARNING   The quota shop-* is full"));
+    assert!(verdict(89, false).starts_with("OK"));
+    assert!(verdict(90, false).starts_with("WARNING   The quota shop-* is 90 % full"));
+    assert!(verdict(101, true).starts_with("WARNING   The quota shop-* is full"));
 }
 
 #[test]

@@ -10,6 +10,8 @@
 //!
 //! Sizes are kept by partition, so one counts once while its leadership moves, and still counts without a leader. They
 //! are in memory only.
+//!
+//! A deleted table's [kept stream](super::kept_streams) counts too. A full quota deletes those early, as a full disk does.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +20,15 @@ use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
-use forebay_core::table::TableStatus;
+use forebay_core::table::{Index, Projected, TableStatus};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{check_pattern, pattern_matches, patterns_overlap};
 use forebay_wire::availability::is_internal_table;
 
 use crate::cluster::items::{QUOTAS_KEY, json_item};
-use crate::cluster::{Catalog, Chosen, Context, Creations, system_key};
-use crate::quotas::{QuotaState, QuotaStates, QuotaUsage, UsageReport};
+use crate::cluster::{Catalog, Chosen, Context, Creations, SystemState, system_key};
+use crate::quotas::{QuotaState, QuotaStates, QuotaUsage, UsageReport, advice};
 
 /// So many fit into one item, and into one message to a shard.
 const QUOTAS_MAX: usize = 512;
@@ -52,10 +54,14 @@ fn covers(quota: &Quota, table: &str) -> bool {
 
 impl Catalog {
     /// The name by which a table falls under a quota: its own, or that of the table whose index or stream it holds. None
-    /// once that table is deleted.
+    /// once that table is deleted, but for a stream that is kept.
     fn quota_name(&self, id: TableId) -> Option<&str> {
         let live = |id| self.get(id).filter(|it| it.record.status != TableStatus::Deleting);
-        let base = live(id)?.settings.derived.as_ref().map_or(id, |it| TableId(it.table));
+        let settings = &live(id)?.settings;
+        if let Some(base) = &settings.deleted_base {
+            return Some(&base.name);
+        }
+        let base = settings.derived.as_ref().map_or(id, |it| TableId(it.table));
         Some(&live(base)?.record.name)
     }
 
@@ -137,9 +143,12 @@ struct Size {
 #[derive(Debug, Default)]
 struct Account {
     tables: BTreeMap<TableId, BTreeMap<GroupId, Size>>,
+    /// The sizes that unfinished restores will reach.
+    restores: BTreeMap<TableId, u64>,
     first_reported_at: Option<Nanos>,
     /// The sums, and when they are next renewed.
     bytes: u64,
+    stream_bytes: u64,
     unmerged_bytes: u64,
     partitions: u64,
     sum_at: Nanos,
@@ -148,6 +157,32 @@ struct Account {
 }
 
 impl Account {
+    fn bytes_of(&self, table: TableId) -> u64 {
+        self.tables.get(&table).map_or(0, |sizes| sizes.values().map(|it| it.bytes).sum())
+    }
+
+    /// The bytes once the restores and backfills have ended, without the kept streams, which would give way. An index
+    /// may become as large as its table.
+    fn expected_bytes(&self, catalog: &Catalog) -> u64 {
+        let table = |id: &TableId| {
+            let settings = catalog.settings(*id).filter(|it| it.deleted_base.is_none())?;
+            let backfills = settings.feature_state.indexes.values().filter(|it| !it.is_ready());
+            Some(self.bytes_of(*id) * (1 + backfills.count() as u64))
+        };
+        let restore = |(id, bytes): (&TableId, &u64)| bytes.saturating_sub(table(id).unwrap_or(0));
+        let parts = self.tables.keys().filter_map(table).chain(self.restores.iter().map(restore));
+        parts.fold(0, u64::saturating_add)
+    }
+
+    /// The oldest kept stream that has all its records.
+    fn oldest_kept_stream(&self, catalog: &Catalog) -> Option<TableId> {
+        let deleted_at = |id: &TableId| {
+            let base = catalog.settings(*id)?.deleted_base.as_ref()?;
+            (base.is_complete && catalog.is_usable(*id)).then_some((base.revision, *id))
+        };
+        self.tables.keys().filter_map(deleted_at).min().map(|it| it.1)
+    }
+
     fn sum(&mut self, catalog: &Catalog, quota: &Quota, now: Nanos) {
         self.sum_at = now + SUM_NANOS;
         (self.bytes, self.unmerged_bytes, self.partitions) = (0, 0, 0);
@@ -161,6 +196,13 @@ impl Account {
             self.unmerged_bytes += sizes.values().map(|it| it.unmerged_bytes).sum::<u64>();
             self.partitions += sizes.len() as u64;
         }
+        let is_stream = |id: &&TableId| {
+            catalog
+                .settings(**id)
+                .and_then(|it| it.derived.as_ref())
+                .is_some_and(|it| it.index.is_none())
+        };
+        self.stream_bytes = self.tables.keys().filter(is_stream).map(|id| self.bytes_of(*id)).sum();
         let is_used_up = quota.bytes.is_some_and(|max| self.bytes >= max);
         self.used_up_since = is_used_up.then(|| self.used_up_since.unwrap_or(now));
         let is_full = self.used_up_since.is_some_and(|at| now.since(at) >= CONFIRM_NANOS);
@@ -178,6 +220,7 @@ impl Account {
         QuotaState {
             quota: quota.clone(),
             partitions: self.partitions,
+            stream_bytes: self.stream_bytes,
             wants_checkpoints: quota
                 .bytes
                 .is_some_and(|max| self.bytes + self.unmerged_bytes >= max),
@@ -189,7 +232,11 @@ impl Account {
 
 /// The usage of all quotas, as the shards have reported it to this leader.
 #[derive(Debug, Default)]
-pub struct QuotaAccounts(BTreeMap<QuotaId, Account>);
+pub struct QuotaAccounts {
+    accounts: BTreeMap<QuotaId, Account>,
+    /// A kept stream that must give way.
+    surplus: Option<TableId>,
+}
 
 impl QuotaAccounts {
     /// Records a shard's report, and returns the states that it asks for.
@@ -203,19 +250,27 @@ impl QuotaAccounts {
         for it in &report.partitions {
             let size =
                 Size { bytes: it.bytes, unmerged_bytes: it.unmerged_bytes, reported_at: now };
-            let sizes =
-                self.0.entry(it.quota).or_default().tables.entry(TableId(it.table)).or_default();
+            let sizes = self
+                .accounts
+                .entry(it.quota)
+                .or_default()
+                .tables
+                .entry(TableId(it.table))
+                .or_default();
             sizes.insert(GroupId(it.group), size);
         }
         let state = |id: &QuotaId| {
             let Some((_, quota)) = catalog.quotas.iter().find(|it| it.0 == *id) else {
-                self.0.remove(id);
+                self.accounts.remove(id);
                 return (*id, None);
             };
-            let account = self.0.entry(*id).or_default();
+            let account = self.accounts.entry(*id).or_default();
             account.first_reported_at.get_or_insert(now);
             if now >= account.sum_at {
                 account.sum(catalog, quota, now);
+                if account.is_full {
+                    self.surplus = account.oldest_kept_stream(catalog).or(self.surplus);
+                }
             }
             (*id, Some(account.state(quota, now)))
         };
@@ -227,8 +282,8 @@ impl QuotaAccounts {
         catalog: &Catalog,
         (id, quota): &(QuotaId, Quota),
         now: Nanos,
-    ) -> &Account {
-        let account = self.0.entry(*id).or_default();
+    ) -> &mut Account {
+        let account = self.accounts.entry(*id).or_default();
         account.sum(catalog, quota, now);
         account
     }
@@ -241,43 +296,107 @@ impl QuotaAccounts {
         now: Nanos,
     ) -> Vec<QuotaUsage> {
         let usage = |stored: &(QuotaId, Quota)| {
-            let Account { bytes: used_bytes, unmerged_bytes, is_full, .. } =
+            let Account { bytes: used_bytes, stream_bytes, unmerged_bytes, is_full, .. } =
                 *self.current(catalog, stored, now);
             let (quota, used_tables) =
                 (stored.1.clone(), catalog.count_tables(creations, &stored.1));
-            QuotaUsage { quota, used_bytes, unmerged_bytes, used_tables, is_full }
+            QuotaUsage { quota, used_bytes, stream_bytes, unmerged_bytes, used_tables, is_full }
         };
         catalog.quotas.iter().map(usage).collect()
     }
+}
 
-    /// Checks that the quota of the table `name` has space for so many more bytes, which a restore or a new index would
-    /// write. The error is a message for the user.
-    pub fn check_bytes(
+/// The indexes among these that copy whole items.
+fn full_copies(indexes: &[&Index]) -> u64 {
+    indexes.iter().filter(|it| it.projected == Projected::All).count() as u64
+}
+
+impl SystemState {
+    /// Checks that the quota of the table `name` has space for so many more bytes. The error is a message for the user.
+    fn check_bytes(
         &mut self,
-        catalog: &Catalog,
         name: &str,
-        bytes: u64,
+        bytes: impl FnOnce(&Account) -> u64,
         now: Nanos,
     ) -> Result<(), String> {
+        let SystemState { catalog, creations, quota_accounts, .. } = self;
         let Some(stored @ (_, Quota { pattern, bytes: Some(max), .. })) = catalog.quota_for(name)
         else {
             return Ok(());
         };
-        let used = self.current(catalog, stored, now).bytes;
-        if used.saturating_add(bytes) < *max {
+        let account = quota_accounts.current(catalog, stored, now);
+        account.restores.retain(|id, _| {
+            catalog.is_restoring(*id) && catalog.quota_name(*id).is_some()
+                || creations.queue.iter().any(|it| it.record.id == *id)
+        });
+        let (expected, bytes) = (account.expected_bytes(catalog), bytes(account));
+        if expected.saturating_add(bytes) < *max {
             return Ok(());
         }
         let more = if bytes > 0 {
-            format!(", and this needs about {}", ByteSize(bytes))
+            format!(", and this may need {}", ByteSize(bytes))
         } else {
             String::new()
         };
         Err(format!(
-            "the tables under the quota {pattern} store {} of {}{more}; delete items or tables, or ask an operator to \
-             raise the quota",
-            ByteSize(used),
-            ByteSize(*max)
+            "the tables under the quota {pattern} take {} of {}, with unfinished restores and indexes{more}; {}",
+            ByteSize(expected),
+            ByteSize(*max),
+            advice(account.stream_bytes)
         ))
+    }
+
+    /// Checks that the quota has space for a restore of items of so many `bytes`, and for its indexes. Returns the bytes
+    /// for [`SystemState::reserve_quota`].
+    pub fn check_restore_quota(
+        &mut self,
+        name: &str,
+        bytes: u64,
+        indexes: &[Index],
+        now: Nanos,
+    ) -> Result<u64, String> {
+        let bytes = bytes.saturating_mul(1 + full_copies(&Vec::from_iter(indexes)));
+        self.check_bytes(name, |_| bytes, now).map(|()| bytes)
+    }
+
+    /// Counts the bytes of a restore that has just begun. A new leader does not know them, but shards refuse a
+    /// restore's writes under a full quota.
+    pub fn reserve_quota(&mut self, name: &str, table: TableId, bytes: u64) {
+        if let Some((id, _)) = self.catalog.quota_for(name).filter(|it| it.1.bytes.is_some()) {
+            self.quota_accounts.accounts.entry(*id).or_default().restores.insert(table, bytes);
+        }
+    }
+
+    /// Checks that the quota has space for those of the `indexes` that the table lacks, because nothing refuses a
+    /// backfill's writes. One index that omits attributes may begin whatever its size, which only its backfill tells.
+    pub fn check_index_quota(
+        &mut self,
+        table: TableId,
+        indexes: &[Index],
+        now: Nanos,
+    ) -> Result<(), String> {
+        let Some(old) = self.catalog.get(table) else { return Ok(()) };
+        let new = Vec::from_iter(
+            indexes.iter().filter(|it| old.settings.features.index(&it.name).is_none()),
+        );
+        let Some(others) = (new.len() as u64).checked_sub(1) else { return Ok(()) };
+        let (name, copies) = (old.record.name.clone(), full_copies(&new).max(others));
+        self.check_bytes(&name, |account| copies * account.bytes_of(table), now)
+    }
+
+    /// Deletes a kept stream whose quota is full.
+    #[inline]
+    pub fn free_quota(&mut self) {
+        if let Some(id) = self.quota_accounts.surplus.take()
+            && self.may_work()
+            && self.catalog.is_usable(id)
+        {
+            let name = self.catalog.quota_name(id).unwrap_or_default();
+            tracing::warn!(
+                "a quota is full: deleting the stream of the deleted table {name} early"
+            );
+            self.delete(id);
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use forebay_core::size::ByteSize;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use crate::quotas::{PartitionUsage, QuotaStates, REPORTED_PARTITIONS_MAX, UsageReport};
+use crate::quotas::{PartitionUsage, QuotaStates, REPORTED_PARTITIONS_MAX, UsageReport, advice};
 use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
 
@@ -23,8 +23,8 @@ const CHECKPOINT_NANOS: u64 = 3 * Nanos::PER_SECOND;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Quotas {
     tables: BTreeMap<TableId, QuotaId>,
-    /// Each quota's limits, and whether it is full.
-    known: BTreeMap<QuotaId, (Quota, bool)>,
+    /// Each quota's limits, whether it is full, and its streams' bytes.
+    known: BTreeMap<QuotaId, (Quota, bool, u64)>,
     /// The tables whose quota is full.
     full: IdMap<TableId, QuotaId>,
     /// By group id.
@@ -58,14 +58,16 @@ impl Quotas {
     /// The same for any partition of the table.
     #[cold]
     pub(in crate::shard) fn check_table(&self, table: TableId) -> Result<(), Refusal> {
-        let Some((quota, _)) = self.full.get(&table).and_then(|id| self.known.get(id)) else {
+        let Some((quota, _, stream_bytes)) =
+            self.full.get(&table).and_then(|id| self.known.get(id))
+        else {
             return Ok(());
         };
         Err(Refusal::over_quota(format!(
-            "the tables under the quota {} have used up its {}; delete items or tables, or ask an operator to raise \
-             the quota",
+            "the tables under the quota {} have used up its {}; {}",
             quota.pattern,
-            ByteSize(quota.bytes.unwrap_or(0))
+            ByteSize(quota.bytes.unwrap_or(0)),
+            advice(*stream_bytes)
         )))
     }
 
@@ -90,7 +92,7 @@ impl Quotas {
         let Some(id) = quota else { return };
         self.tables.insert(table, id);
         match self.known.get(&id) {
-            Some((_, is_full)) => self.full.extend(is_full.then_some((table, id))),
+            Some((_, is_full, _)) => self.full.extend(is_full.then_some((table, id))),
             None => self.report_at = Nanos(0),
         }
     }
@@ -167,15 +169,14 @@ impl Quotas {
         if std::mem::replace(&mut self.ballot, response.ballot) != response.ballot {
             self.reported.clear();
         }
-        // For each quota: the partitions that the shard holds, those that it leads, and their unmerged bytes.
+        // For each quota: the partitions that the shard holds, those that it leads, and the unmerged bytes.
         let mut local = BTreeMap::<QuotaId, [u64; 3]>::new();
         for (quota, _, group) in self.partitions(groups) {
             let [held, led, unmerged_bytes] = local.entry(quota).or_default();
             *held += 1;
-            if groups.leads(group) {
-                *led += 1;
-                *unmerged_bytes += groups.store.groups.unmerged_bytes(group);
-            }
+            *led += u64::from(groups.leads(group));
+            // A follower checkpoints too, or it would report an old size once it leads.
+            *unmerged_bytes += groups.store.groups.unmerged_bytes(group);
         }
         for (id, state) in response.states {
             let Some(state) = state else {
@@ -196,7 +197,7 @@ impl Quotas {
             admission.set_quota(id, state.quota.units(), parts, now);
             let was_full = self.known.get(&id).is_some_and(|it| it.1);
             let is_full = state.is_full.unwrap_or(was_full) && state.quota.bytes.is_some();
-            self.known.insert(id, (state.quota, is_full));
+            self.known.insert(id, (state.quota, is_full, state.stream_bytes));
         }
         let full = self.tables.iter().filter(|(_, id)| self.known.get(id).is_some_and(|it| it.1));
         self.full = full.map(|(table, id)| (*table, *id)).collect();

@@ -259,8 +259,8 @@ impl Control {
         let (created_unix_millis, now) = (groups.unix_micros() / 1000, groups.now);
         let (lead, _) = self.system.serve(groups, requests)?;
         check_name_is_free(lead, &source.name, None, created_unix_millis)?;
-        lead.quota_accounts
-            .check_bytes(&lead.catalog, &source.name, bytes, now)
+        let reserved_bytes = lead
+            .check_restore_quota(&source.name, bytes, &settings.features.indexes, now)
             .map_err(Refusal::over_quota)?;
         if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
@@ -276,13 +276,15 @@ impl Control {
         let partitions_min = partitions_for(source.capacity, caps)?.max(for_size);
         let (name, schema) = (source.name.clone(), source.schema.clone());
         let new = NewTable { name, schema, partitions: 0, created_unix_millis };
-        Ok(lead.creations.create_closed(
+        let id = lead.creations.create_closed(
             &mut lead.context,
             new,
             &source,
             settings,
             partitions_min,
-        )?)
+        )?;
+        lead.reserve_quota(&source.name, id, reserved_bytes);
+        Ok(id)
     }
 }
 

@@ -82,7 +82,8 @@ impl Control {
         };
         // Partitions that are too wide for the new capacity split when they are used.
         partitions_for(enforced, caps)?;
-        check_new_indexes(lead, table, &settings, now)?;
+        lead.check_index_quota(table, &settings.features.indexes, now)
+            .map_err(Refusal::over_quota)?;
         if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
             return Ok(reply(lead, groups, requests, caller, table));
         }
@@ -90,23 +91,6 @@ impl Control {
         self.run_system(groups, requests, groups.now);
         self.configure_table(groups, requests, caps, caller, request)
     }
-}
-
-/// Rejects a new index beyond the quota's bytes, because nothing would refuse the writes of its backfill.
-fn check_new_indexes(
-    lead: &mut SystemState,
-    table: TableId,
-    new: &TableSettings,
-    now: Nanos,
-) -> Result<(), Refusal> {
-    let SystemState { catalog, quota_accounts, .. } = lead;
-    let Some((record, old)) = catalog.table(table).zip(catalog.settings(table)) else {
-        return Ok(());
-    };
-    if new.features.indexes.iter().all(|it| old.features.index(&it.name).is_some()) {
-        return Ok(());
-    }
-    quota_accounts.check_bytes(catalog, &record.name, 0, now).map_err(Refusal::over_quota)
 }
 
 /// The revision of the resource policy that the request's sender has stored for its new table.

@@ -8,9 +8,10 @@ use std::rc::Rc;
 use forebay_core::digest::Digest;
 use forebay_core::key::KeyRef;
 use forebay_core::message::{
-    BatchOperation, BatchWriteRequest, ErrorCode, RestoreRequest, ScanRequest,
+    BatchOperation, BatchWriteRequest, ErrorCause, ErrorCode, RestoreRequest, ScanRequest,
 };
 use forebay_core::table::{TableDescription, split_evenly};
+use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{LOAD_ITEMS_MAX, RestoreCommand};
 use futures_util::future::{Either, select, try_join_all};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
@@ -136,7 +137,11 @@ impl<'a> Loader<'a> {
                             backoff = Backoff::default();
                         }
                         let mut first = None;
-                        for code in outcomes.into_iter().filter(|code| *code != 0) {
+                        // Items that a quota has refused are sent again. If it refuses all, the error says why.
+                        let invalid = ErrorCode::InvalidRequest as u16;
+                        let is_mixed = outcomes.iter().any(|code| *code != invalid);
+                        let has_failed = |code: &u16| *code != 0 && !(is_mixed && *code == invalid);
+                        for code in outcomes.into_iter().filter(has_failed) {
                             let code = ErrorCode::from_wire(code).ok_or_else(unexpected)?;
                             let error = CallError::new(
                                 code,
@@ -165,6 +170,10 @@ impl<'a> Loader<'a> {
         used: &Rc<TableDescription>,
         backoff: &mut Backoff,
     ) -> Result<()> {
+        if error.cause == ErrorCause::QuotaExceeded {
+            // The job stays, and resumes once the quota has space.
+            return Err(BackupError::new(BackupFault::Unavailable, error.message));
+        }
         let keeps_route = error.class().keeps_route();
         backoff.wait(self.cluster.runtime(), error).await?;
         if !keeps_route && Rc::ptr_eq(used, &self.description.borrow()) {
