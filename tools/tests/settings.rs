@@ -6,8 +6,8 @@ use forebay_launcher::relay::Way;
 
 use crate::support::nodes::{Layout, Nodes, wait_for};
 use crate::support::process::{code, forebay, stderr, stdout};
-use crate::support::scratch;
 use crate::support::writers::create;
+use crate::support::{scratch, text};
 
 fn run(nodes: &Nodes, places: &[usize], words: &str) -> Output {
     let named = Vec::from_iter(places.iter().map(|it| nodes.natives[*it].to_string())).join(",");
@@ -42,11 +42,11 @@ async fn a_setting_binds_all_nodes_and_a_returning_node_uses_its_saved_copy() {
     let mut nodes = Layout::with_shards(&[1; 3]).relayed().start(dir.path());
     nodes.init(3);
     create(&nodes.connect_patiently().await, "orders", 1).await;
-    run_well(&nodes, &[0], "admin settings partition_write_units 1");
+    run_well(&nodes, &[0], "admin settings partition_write_units 1 --yes");
     assert!((0..3).all(|place| value(&nodes, place, "partition_write_units") == "1"));
     let capacity = "admin table orders --read-units 1 --write-units 1000000";
     assert!(stderr(&run(&nodes, &[0], capacity)).contains("needs 1000000 partitions"));
-    assert!(run_well(&nodes, &[0], "audit").contains("partition_write_units = 1"));
+    assert!(run_well(&nodes, &[0], "audit").contains("partition_write_units = 1, was 1000"));
     assert_eq!(code(&run(&nodes, &[0], "admin settings partition_write_units 0")), 2);
 
     nodes.kill(2);
@@ -58,6 +58,13 @@ async fn a_setting_binds_all_nodes_and_a_returning_node_uses_its_saved_copy() {
     assert_eq!(value(&nodes, 2, "partition_write_units"), "1");
     nodes.relay().heal();
     wait_for("the change", || value(&nodes, 2, "partition_write_units") == "1000");
+
+    run_well(&nodes, &[0], "admin settings archive.retention_days 365");
+    (0..3).for_each(|place| nodes.kill(place));
+    let recovered = forebay(&["recover", text(&nodes.data_dir(0)), "--yes"]);
+    assert_eq!(code(&recovered), 0, "{}", stderr(&recovered));
+    nodes.restart(0);
+    wait_for("the salvaged setting", || value(&nodes, 0, "archive.retention_days") == "365");
 }
 
 #[test]

@@ -559,6 +559,8 @@ fn list_of_nodes(
             former: former.iter().map(SocketAddr::to_string).collect(),
         },
     };
+    // **Rule (archive drain).** The node's file may have a shorter retention than the cluster had.
+    let settings = known.as_ref().map(|list| list.settings.clone()).unwrap_or_default();
     let node_id = plan.node_id.to_be_bytes();
     let is_own = |node: &TopologyNode| [old_id, node_id].contains(&node.node_id);
     let old = known.and_then(|list| list.nodes.into_iter().find(is_own));
@@ -583,7 +585,7 @@ fn list_of_nodes(
         version,
         secured: false,
         leadership: Default::default(),
-        settings: Default::default(),
+        settings,
         lineage,
         nodes: vec![node],
     };

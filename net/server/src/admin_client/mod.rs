@@ -113,12 +113,12 @@ pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync)
     })
 }
 
-/// The moves and the maintenance that the system group's leader reports. They are empty if the node that is `known`
-/// reaches no leader, because commands that show them must work in that case too.
-pub fn moves(known: &NodeDescription) -> MovesStatus {
-    match known.reached_leader().map(|leader| ask(leader, &AdminCommand::Moves)) {
-        Some(Ok(AdminAnswer::Moves(moves))) => moves,
-        _ => MovesStatus::default(),
+/// The moves and the maintenance that the system group's leader reports. None if the node that is `known` reaches no
+/// leader, or the leader does not respond.
+pub fn moves(known: &NodeDescription) -> Option<MovesStatus> {
+    match ask(known.reached_leader()?, &AdminCommand::Moves) {
+        Ok(AdminAnswer::Moves(moves)) => Some(moves),
+        _ => None,
     }
 }
 

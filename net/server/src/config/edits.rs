@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use forebay_net::replication::ClusterSettings;
+use forebay_net::replication::{ClusterSettings, Setting};
 use toml::{Table, Value};
 
 use super::{about, text_of};
@@ -41,7 +41,7 @@ impl LoadedFile {
         Ok(LoadedFile { path: path.to_owned(), keys })
     }
 
-    /// A line for the edits that need a restart, and one for those that `cluster` overrides.
+    /// A line for each kind of edit, with what applies it.
     pub(crate) fn unapplied_edits(
         &self,
         cluster: &ClusterSettings,
@@ -52,7 +52,10 @@ impl LoadedFile {
         let (mut overridden, own): (Vec<&str>, Vec<&str>) =
             edited.map(String::as_str).partition(|name| cluster.values.contains_key(*name));
         overridden.retain(|name| now.contains_key(*name));
+        let (first, own): (Vec<&str>, Vec<&str>) =
+            own.into_iter().partition(|name| Setting::named(name).is_some());
         let lines = [
+            (first, "they take effect at the next start, or at `admin init` or `finish-upgrade`"),
             (own, "they take effect at the next start"),
             (overridden, "the cluster has its own values, which `forebay admin settings` changes"),
         ];
@@ -84,9 +87,8 @@ mod tests {
         let [restart, overridden] = &file.unapplied_edits(&cluster).unwrap()[..] else { panic!() };
         assert!(restart.contains("of [gac], router.threads: they take effect"), "{restart}");
         assert!(overridden.contains("of balance: the cluster"), "{overridden}");
-        let [standalone] = &file.unapplied_edits(&ClusterSettings::default()).unwrap()[..] else {
-            panic!()
-        };
-        assert!(standalone.contains("[gac], balance, router.threads, shard_units"), "{standalone}");
+        let unjoined = file.unapplied_edits(&ClusterSettings::default()).unwrap();
+        assert!(unjoined[0].contains("of balance, shard_units: they take"), "{unjoined:?}");
+        assert!(unjoined[0].contains("admin init") && unjoined[1] == *restart, "{unjoined:?}");
     }
 }

@@ -109,7 +109,9 @@ pub(super) fn finish_upgrade(name: &str) -> Result<(), Failure> {
     let cluster = resolve(name)?;
     let known = describe(cluster)?;
     let before = Some(list_of(cluster, &known)?).filter(|list| list.settings.is_empty());
-    let first = before.map(|list| settings::first_values(&settings::files_of(list))).transpose()?;
+    let first = before
+        .map(|list| settings::first_values(&settings::files_of_majority(list)?))
+        .transpose()?;
     let is_active = |list: &Topology| list.version >= newest;
     let (list, begun) = request_change(cluster, &AdminCommand::FinishUpgrade, is_active)?;
     let list = first.map_or(Ok(list), |first| settings::record(cluster, &first))?;

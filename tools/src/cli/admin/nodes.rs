@@ -253,7 +253,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let Cluster { known, topology: list } = Cluster::of(name)?;
     let mut lines = lines(&known, &list);
     let roles = roles(&known, &list);
-    let maintenance = forebay_server::admin_client::moves(&known).maintenance;
+    let maintenance = forebay_server::admin_client::moves(&known).unwrap_or_default().maintenance;
     for line in &mut lines {
         line.roles = roles[line.place];
         let announced = maintenance.iter().find(|node| node.place == line.place);

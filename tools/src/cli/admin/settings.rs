@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use forebay_net::admin::AdminCommand;
+use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, NodeDescription};
 use forebay_net::replication::{
     FileSettings, Leadership, LeadershipChange, Setting, SettingsChange, Topology, Value, Values,
 };
-use forebay_server::admin_client::{describe, describe_all, resolve};
+use forebay_server::admin_client::{ask, describe, describe_all, resolve};
 use forebay_server::config::archive::bucket_url;
 use forebay_server::config::default_cluster_settings;
 use forebay_server::console;
@@ -45,7 +45,7 @@ pub(super) struct Args {
     /// Give the setting its default
     #[arg(long, requires = "name")]
     reset: bool,
-    /// Confirm a shorter archive.retention_days, which deletes the older history for good
+    /// Confirm a change whose effects cannot be undone, such as a shorter retention or smaller partitions
     #[arg(long)]
     yes: bool,
     /// Print JSON
@@ -73,13 +73,13 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         return Err(usage(format!("{node} is a standalone node: edit its file, and restart it")));
     }
     let mut list = list_of(node, &known)?.clone();
+    let mut values = current_values(&known);
     if args.reset || args.value.is_some() {
         list = match setting {
-            Some(setting) => change(node, &list, setting, args)?,
+            Some(setting) => change(node, &list, (setting, values.get(setting.name)), args)?,
             None => change_lease(node, args.value.as_deref())?,
         };
     }
-    let mut values = known.instance.file.values.clone();
     values.extend(list.settings.values.clone());
     let mut rows = rows(&values, &list.leadership);
     rows.retain(|row| name.is_none_or(|name| name == row.name));
@@ -93,6 +93,42 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     });
     warnings(&list).iter().for_each(|words| console::note(words));
     Ok(())
+}
+
+/// The node's own values, overridden by those of the archive, and then by the cluster settings.
+fn current_values(known: &NodeDescription) -> Values {
+    let mut values = known.instance.file.values.clone();
+    let command = AdminCommand::Archive(Box::new(ArchiveCommand::Describe));
+    if let Some(Ok(AdminAnswer::Archive(state))) =
+        known.reached_leader().map(|at| ask(at, &command))
+    {
+        values.extend(state.archive.iter().flat_map(|it| Setting::of_archive(&it.settings)));
+    }
+    values.extend(known.topology.iter().flat_map(|list| list.settings.values.clone()));
+    values
+}
+
+/// What the change may do that setting the old value again would not undo.
+fn lasting_effect(setting: Setting, old: &Value, new: &Value) -> Option<&'static str> {
+    let off = &Value::Number(0);
+    match setting {
+        Setting::RETENTION if new < old => Some("the archive would delete its older history"),
+        Setting::BACKLOG if new < old => Some("the archive would get gaps sooner in an outage"),
+        Setting::SHARE_ZONES if new > old => {
+            Some("the loss of a second zone could lose acknowledged writes")
+        }
+        Setting::SPLIT_BYTES if new == off => None,
+        Setting::SPLIT_BYTES
+        | Setting::READ_UNITS
+        | Setting::WRITE_UNITS
+        | Setting::SEARCH_BYTES
+        | Setting::SHARD_UNITS
+            if new < old || old == off =>
+        {
+            Some("many partitions might split, and partitions never merge")
+        }
+        _ => None,
+    }
 }
 
 fn named(name: &str) -> Result<Setting, Failure> {
@@ -132,12 +168,27 @@ fn warnings(list: &Topology) -> Vec<String> {
     all
 }
 
-/// The name and the file of each node that responds.
+/// The name and the file of each node that responds. The others get a note.
 pub(super) fn files_of(list: &Topology) -> Vec<(String, FileSettings)> {
     let nodes = Vec::from_iter(list.nodes.iter().filter(|node| !node.is_gone()));
     let described = describe_all(&Vec::from_iter(nodes.iter().map(|node| node.native[0])));
-    let files = nodes.iter().zip(described);
-    files.filter_map(|(node, found)| Some((node.name(), found.ok()?.instance.file))).collect()
+    let files = nodes.iter().zip(described).filter_map(|(node, found)| {
+        let note = |it: &Failure| {
+            console::note(&format!("the file of {} was not compared: {}", node.name(), it.message))
+        };
+        Some((node.name(), found.inspect_err(note).ok()?.instance.file))
+    });
+    files.collect()
+}
+
+/// Like [`files_of`], for a cluster's first values. A minority of the nodes must not decide them.
+pub(super) fn files_of_majority(list: &Topology) -> Result<Vec<(String, FileSettings)>, Failure> {
+    let (files, nodes) = (files_of(list), list.nodes.iter().filter(|it| !it.is_gone()).count());
+    if 2 * files.len() <= nodes {
+        let words = "nothing was changed: most nodes must respond to this machine, so that their settings are compared";
+        return Err(Failure::new(Exit::Unreachable, words));
+    }
+    Ok(files)
 }
 
 /// The change that gives a cluster its first values. Fails if the files differ.
@@ -149,7 +200,7 @@ pub(super) fn first_values(files: &[(String, FileSettings)]) -> Result<SettingsC
 fn change(
     node: SocketAddr,
     list: &Topology,
-    setting: Setting,
+    (setting, old): (Setting, Option<&Value>),
     args: &Args,
 ) -> Result<Topology, Failure> {
     let name = setting.name;
@@ -164,16 +215,18 @@ fn change(
         }
         other => other,
     };
-    let may_shorten = list.settings.values.get(name).is_none_or(|old| value < *old);
-    if setting == Setting::RETENTION && may_shorten && !args.yes {
-        let days = setting.show(&value);
-        return Err(usage(format!(
-            "the archive would delete its history beyond {days} days for good; add --yes to confirm"
-        )));
+    if let Some(old) = old.filter(|old| **old != value) {
+        let [from, to] = [old, &value].map(|it| setting.show(it));
+        if let Some(effect) = lasting_effect(setting, old, &value).filter(|_| !args.yes) {
+            return Err(usage(format!(
+                "with {name} at {to} instead of {from}, {effect}; add --yes to confirm"
+            )));
+        }
+        console::note(&format!("changing {name} from {from} to {to}"));
     }
     if list.settings.is_empty() {
-        // A recovered cluster begins without settings, and so does that of `forebay dev`.
-        let mut files = files_of(list);
+        // The cluster of `forebay dev` begins without settings, and so does a salvaged one that lost its list.
+        let mut files = files_of_majority(list)?;
         files.iter_mut().for_each(|(_, file)| _ = file.values.remove(name));
         record(node, &first_values(&files)?)?;
     }
@@ -191,4 +244,30 @@ fn change_lease(node: SocketAddr, text: Option<&str>) -> Result<Topology, Failur
 pub(super) fn record(node: SocketAddr, change: &SettingsChange) -> Result<Topology, Failure> {
     let command = AdminCommand::Settings(change.clone());
     Ok(request_change(node, &command, |it| it.settings.has(change))?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_change_that_cannot_be_undone_needs_a_confirmation() {
+        for (setting, old, new, is_lasting) in [
+            (Setting::SPLIT_BYTES, "10GiB", "10MiB", true),
+            (Setting::SPLIT_BYTES, "0", "10MiB", true),
+            (Setting::SPLIT_BYTES, "10GiB", "0", false),
+            (Setting::WRITE_UNITS, "1000", "2000", false),
+            (Setting::SHARE_ZONES, "false", "true", true),
+            (Setting::SHARE_ZONES, "true", "false", false),
+            (Setting::RETENTION, "35", "90", false),
+            (Setting::REBUILD_AFTER, "600", "0", false),
+        ] {
+            let [old, new] = [old, new].map(|it| setting.parse(it).unwrap());
+            assert_eq!(
+                lasting_effect(setting, &old, &new).is_some(),
+                is_lasting,
+                "{setting:?} {new:?}"
+            );
+        }
+    }
 }

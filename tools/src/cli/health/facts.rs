@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, MovesStatus, NodeDescription, NodeSeen};
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::http_client;
@@ -26,6 +27,8 @@ pub(super) struct Facts {
     pub(super) nodes: Vec<Node>,
     /// The partitions without a quorum, with advice. It is empty if there is none.
     pub(super) quorums: String,
+    /// The system group's leader has not reported the moves or the quotas.
+    pub(super) is_leader_unread: bool,
     pub(super) moves: MovesStatus,
     pub(super) quotas: Vec<QuotaUsage>,
     pub(super) jobs: Jobs,
@@ -71,14 +74,19 @@ impl Facts {
         let best = nodes.iter().zip(&addresses).max_by_key(|(node, _)| reached(node));
         let (best, best_address) = best.expect("a survey has a node");
         let known = best.description.clone();
-        let moves = known.as_ref().map(moves).unwrap_or_default();
+        let moves = known.as_ref().and_then(moves);
         let leader = known
             .as_ref()
             .and_then(|it| if it.clustered { it.reached_leader() } else { Some(*best_address) });
         let quotas = match leader.map(|at| ask(at, &AdminCommand::Quotas(QuotaCommand::List))) {
-            Some(Ok(AdminAnswer::Quotas(quotas))) => quotas,
-            _ => Vec::new(),
+            Some(Ok(AdminAnswer::Quotas(quotas))) => Some(quotas),
+            _ => None,
         };
+        // A standalone node has no moves, and a leader of release 0.5.0 no quotas.
+        let version = known.as_ref().and_then(|it| Some(it.topology.as_ref()?.version));
+        let is_leader_unread = version.is_some() && moves.is_none()
+            || version >= Some(ClusterVersion::V18) && quotas.is_none();
+        let (moves, quotas) = (moves.unwrap_or_default(), quotas.unwrap_or_default());
         let quorums = quorums::render(&quorums::unserved(*best_address));
         for (node, at) in nodes.iter_mut().zip(&addresses) {
             let place = known.as_ref().and_then(|known| place_of(known, at));
@@ -89,6 +97,7 @@ impl Facts {
             unix_seconds: unix_seconds(),
             nodes,
             quorums,
+            is_leader_unread,
             moves,
             quotas,
             jobs: Jobs::gather(&survey),

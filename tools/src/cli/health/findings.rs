@@ -97,6 +97,10 @@ pub(super) fn of(facts: &Facts) -> Vec<Finding> {
         all.extend(measured_by(node, facts.unix_seconds));
     }
     all.extend(settings(&facts.nodes).into_iter().map(|text| warning(Kind::Setting, text)));
+    if facts.is_leader_unread {
+        let text = "Moves and quotas were not checked, because no leader of the system group has reported them.";
+        all.push(warning(Kind::Unchecked, text.to_owned()));
+    }
     let stalled = facts.jobs.jobs.iter().filter(|job| job.stalled_seconds >= STALLED_SECONDS);
     let jobs = stalled.map(|job| {
         error_line(job).unwrap_or_else(|| format!("{} {}: it is stalled", job.table, job.kind))

@@ -152,3 +152,9 @@ fn a_node_whose_http_port_is_closed_is_not_called_well() {
     facts.nodes[0].http_failure = Some("it has none".to_owned());
     assert!(lines(&facts)[0].starts_with("WARNING   db0 was not checked"));
 }
+
+#[test]
+fn a_cluster_whose_leader_was_not_read_is_not_called_well() {
+    let facts = Facts { is_leader_unread: true, ..healthy(3) };
+    assert!(lines(&facts)[0].starts_with("WARNING   Moves and quotas were not checked"));
+}

@@ -153,7 +153,7 @@ impl Follower {
         let Some(archive) = archive else { return Ok(POLL_INTERVAL_LONG) };
         let leads = leads_system(&node);
         if leads && archive.is_on {
-            self.adopt_settings(&mut leader, &archive.settings);
+            self.adopt_settings(&mut leader, &node, &archive.settings);
         }
         self.follow(archive);
         if let Some(workers) = &mut self.workers {
@@ -169,12 +169,34 @@ impl Follower {
     }
 
     /// Makes cluster settings of the archive's, unless the cluster has them already, or has no settings at all.
-    fn adopt_settings(&self, leader: &mut Connection, archive: &ArchiveSettings) {
-        let change = SettingsChange::Adopt(Setting::of_archive(archive));
-        let known = lock(&self.cluster_settings).clone();
-        if !known.is_empty() && !known.has(&change) {
+    /// **Rule (archive drain).** The retention follows only once all nodes' files have it, because a node that has not
+    /// restarted yet may ask for a longer one.
+    fn adopt_settings(
+        &self,
+        leader: &mut Connection,
+        node: &NodeDescription,
+        archive: &ArchiveSettings,
+    ) {
+        let (known, mut values) =
+            (lock(&self.cluster_settings).clone(), Setting::of_archive(archive));
+        values.retain(|name, _| !known.values.contains_key(name));
+        if known.is_empty() || values.is_empty() {
+            return;
+        }
+        let reports =
+            leader.ask_archive(ArchiveCommand::Describe).map(|it| it.reports).unwrap_or_default();
+        let agrees = |id| {
+            reports
+                .iter()
+                .any(|it| it.node_id == id && it.retention_days == Some(archive.retention_days))
+        };
+        let mut nodes = node.topology.iter().flat_map(|list| &list.nodes);
+        if !nodes.all(|it| it.is_gone() || agrees(it.node_id)) {
+            values.remove(Setting::RETENTION.name);
+        }
+        if !values.is_empty() {
             // After a failure, the next poll tries again.
-            let _ = leader.ask(&AdminCommand::Settings(change));
+            let _ = leader.ask(&AdminCommand::Settings(SettingsChange::Adopt(values)));
         }
     }
 

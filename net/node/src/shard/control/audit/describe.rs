@@ -302,8 +302,11 @@ impl Names<'_> {
                 }
             },
             AdminCommand::Settings(SettingsChange::Set(name, value)) => {
-                let shown = Setting::named(&name).map(|it| it.show(&value)).unwrap_or_default();
-                about("", &format!("{name} = {shown}"))
+                let show = |it| Setting::named(&name).map_or(String::new(), |of| of.show(it));
+                let list = self.groups.cluster().and_then(|it| it.topology());
+                let old = list.and_then(|it| it.settings.values.get(&name));
+                let old = old.map_or(String::new(), |it| format!(", was {}", show(it)));
+                about("", &format!("{name} = {}{old}", show(&value)))
             }
             AdminCommand::Settings(SettingsChange::Adopt(values)) => {
                 about("", &counted(values.len(), "setting"))
