@@ -186,7 +186,8 @@ impl Catalog {
             Some(Maker::Run(maker)) if is_from_operator => {
                 match runs.needing(&backup.id, maker).await.map_err(of_archive)? {
                     Some(run) => format!(
-                        "run {0} of the backup plan {1} needs this backup; to delete the run, use `forebay backup delete --run {0}`",
+                        "run {} of the backup plan {} needs this backup, which is deleted with the last run that does; \
+                         see `forebay backup runs`",
                         run.id, run.plan
                     ),
                     None => return Ok(()),

@@ -102,6 +102,11 @@ async fn roll_back(
     let begun = call(&calls, RollbackAction::Begin(request)).await?;
     let (target, mark) = (time(begun.target_micros), time(begun.mark_micros));
     let target_backup = begun.backup.clone();
+    if let Some((run, backup)) = run.as_ref().zip(target_backup.as_ref()) {
+        console::note(&format!(
+            "run {run} has the backup {backup}, which is older than the run if the table had not changed"
+        ));
+    }
     let what = match keys.len() {
         0 => table.clone(),
         count => format!("{} of {table}", counted(count, "partition key")),

@@ -3,11 +3,12 @@
 //!
 //! An export has one change for each key, so their order does not matter, and a killed import can simply be repeated.
 
+use forebay_core::derived::index::check_item;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::ErrorCode;
 use forebay_core::plural::counted;
-use forebay_core::table::KeySchema;
+use forebay_core::table::{Index, KeySchema};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::formats::ion;
@@ -15,9 +16,9 @@ use forebay_services::formats::ion;
 use super::folder::Folder;
 use super::import::with_outcome;
 use super::input::Input;
-use super::json;
 use super::source::{PROGRESS_ITEMS, is_ion};
 use super::store::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, store_batch};
+use super::{json, settings};
 use crate::cli::connection::Connection;
 use crate::cli::data::retry::Retries;
 use crate::cli::data::{failed, runtime};
@@ -41,10 +42,14 @@ pub(super) fn apply(folder: &Folder, name: &str, connection: &Connection) -> Res
             })
         })
     };
-    let schema = open()?.description().schema.clone();
+    let table = open()?;
+    let (schema, indexes) = (
+        table.description().schema.clone(),
+        runtime.block_on(settings::of(&table))?.features.indexes,
+    );
     let files = folder.data_files().map_err(nothing_stored)?;
     let files = Vec::from_iter(files.into_iter().map(|(path, count)| (Input::new(path), count)));
-    read(&files, &schema, "checking", &mut |_, _| Ok(())).map_err(nothing_stored)?;
+    read(&files, &schema, &indexes, "checking", &mut |_, _| Ok(())).map_err(nothing_stored)?;
 
     // A new connection, because the check can take hours.
     let (table, mut retries) = (open()?, Retries::on_throttle_or_outage());
@@ -53,7 +58,7 @@ pub(super) fn apply(folder: &Folder, name: &str, connection: &Connection) -> Res
         false => runtime.block_on(store_batch(&table, std::mem::take(writes), &mut retries)),
     };
     let (mut batch, mut batch_bytes, mut counts) = (Vec::new(), 0, [0_u64; 2]);
-    let written = read(&files, &schema, "importing", &mut |deletes, bytes| {
+    let written = read(&files, &schema, &[], "importing", &mut |deletes, bytes| {
         (batch_bytes, counts[usize::from(deletes)]) =
             (batch_bytes + bytes.len(), counts[usize::from(deletes)] + 1);
         batch.push((deletes, bytes));
@@ -78,6 +83,7 @@ pub(super) fn apply(folder: &Folder, name: &str, connection: &Connection) -> Res
 fn read(
     files: &[(Input, u64)],
     schema: &KeySchema,
+    indexes: &[Index],
     step: &'static str,
     write: &mut dyn FnMut(bool, Vec<u8>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
@@ -95,6 +101,10 @@ fn read(
                     .map_err(invalid)?;
                 if of_item != of_key {
                     return Err(file.invalid(line, "NewImage has another key than Keys"));
+                }
+                for index in indexes {
+                    check_item(&index.name, &index.schema, ItemRef::trusted(item))
+                        .map_err(|(_, why)| file.invalid(line, why))?;
                 }
             }
             done += 1;
@@ -138,7 +148,7 @@ mod tests {
             [(Input::new(file.path().to_owned()), count)],
             KeySchema::partition_only("id", KeyType::S),
         );
-        let result = read(&files, &schema, "checking", &mut |deletes, bytes| {
+        let result = read(&files, &schema, &[], "checking", &mut |deletes, bytes| {
             writes.push((deletes, ItemRef::trusted(&bytes).into()));
             Ok(())
         });

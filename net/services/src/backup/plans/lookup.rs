@@ -16,7 +16,8 @@ const READS_MAX: usize = 16;
 
 fn no_run(wanted: &str) -> BackupError {
     let message = format!(
-        "no run has the id {wanted}, and no complete run has a plan of that name; see `forebay backup runs`"
+        "no run has the id {wanted}, and no complete run has a plan of that name; see `forebay backup runs`, and \
+         add --archive URL for another cluster's runs"
     );
     BackupError::new(BackupFault::NoBackup, message)
 }

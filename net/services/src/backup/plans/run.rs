@@ -46,6 +46,24 @@ fn fail(table: &mut RunTable, why: &str) {
 }
 
 impl Planner {
+    /// Shows in `forebay jobs` while a run has not begun to copy, and so has no job for each table.
+    fn job(&self, plan: &str) -> Job {
+        let tables = self
+            .orders
+            .borrow()
+            .plans
+            .iter()
+            .find(|it| it.name == plan)
+            .map(|it| it.tables.join(","));
+        let budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: TABLES_MAX };
+        let spec = JobSpec::new(
+            JobKind::Plan,
+            &format!("{:.60}", tables.as_deref().unwrap_or("-")),
+            budget,
+        );
+        self.cluster.0.job(JobSpec { target: plan.to_owned(), ..spec })
+    }
+
     /// The tables that the plan names now, by name.
     async fn tables_of(&self, plan: &BackupPlan) -> Result<Vec<ArchivedTable>> {
         let mut all = self.cluster.definitions().await?;
@@ -67,9 +85,7 @@ impl Planner {
         runs: &[RunSummary],
         may_be_partial: bool,
     ) -> Result<String> {
-        let budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: TABLES_MAX };
-        let spec = JobSpec::new(JobKind::Plan, &format!("{:.60}", plan.tables.join(",")), budget);
-        let job = self.cluster.0.job(JobSpec { target: plan.name.clone(), ..spec });
+        let job = self.job(&plan.name);
         let (runtime, stored) =
             (self.cluster.runtime(), self.catalog.archive.backups_of(self.id).runs());
         let deadline = runtime.elapsed() + self.patience;
@@ -264,9 +280,16 @@ impl Planner {
                     }),
                 }
             };
-            let own = tables.iter_mut().filter(|it| !it.is_reused && it.failure.is_none());
-            let results: Vec<_> =
-                stream::iter(own).map(&step).buffer_unordered(TABLES_MAX).collect().await;
+            let own = Vec::from_iter(
+                tables.iter_mut().filter(|it| !it.is_reused && it.failure.is_none()),
+            );
+            let (job, total, mut done) =
+                ((pass == Pass::Pin).then(|| self.job(&summary.plan)), own.len() as u64, 0);
+            let results = stream::iter(own).map(&step).buffer_unordered(TABLES_MAX).inspect(|_| {
+                done += 1;
+                job.iter().for_each(|it| it.set_done(done, total));
+            });
+            let results: Vec<_> = results.collect().await;
             result = results.into_iter().fold(Ok(()), Result::and);
         }
         result?;
