@@ -2,8 +2,9 @@
 //!
 //! To a GAC server, a quota is one more table. Its buckets save only one second, and put no limit on partitions.
 //!
-//! A share of one second can be smaller than a batch. So a request needs only its first unit, and leaves the rest as a
-//! debt.
+//! A shard's share of one second can be smaller than one request. So any request passes while the shard's debt is small.
+//! For the same reason, nothing is [reserved](super::reservations) for throttled requests: the reservations of clients
+//! that do not return would hold the whole bucket.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +14,14 @@ use super::bucket::{UNIT, amount};
 use super::grants::WANTED_IDLE;
 use super::shard::{PAGE_DEBT_MAX, part_of, thousandths};
 use super::share::Share;
-use super::{Arrival, Cause, Operation, Report, Throttle, Units};
+use super::{Arrival, Cause, Operation, Report, Throttle};
 use crate::ids::{IdMap, TableId};
 use crate::plural::counted;
 use crate::size::ByteSize;
 use crate::time::Nanos;
+
+/// A shard admits requests until it has this debt, so that a few may arrive together however small its share is.
+const CREDIT: i64 = 4 * UNIT;
 
 /// Limits for all tables that match a pattern, together. None is no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,29 +137,26 @@ impl QuotaBuckets {
         continues_page: bool,
         now: Nanos,
     ) -> Result<(), Throttle> {
-        let Arrival { operation, minimum, request_hash, .. } = *arrival;
+        let Arrival { operation, minimum, .. } = *arrival;
         let share = self.shares.get_mut(&id).and_then(|it| it[operation as usize].as_mut());
         let Some((limit, share)) = share else { return Ok(()) };
         if continues_page && share.level_at(now) > -PAGE_DEBT_MAX {
             return Ok(());
         }
-        share.check(request_hash, amount(minimum).min(UNIT), now).map_err(|retry_after_nanos| {
-            Throttle { cause: Cause::Quota, operation, limit: *limit, retry_after_nanos }
+        share.check_credit(CREDIT, amount(minimum), now).map_err(|retry_after_nanos| Throttle {
+            cause: Cause::Quota,
+            operation,
+            limit: *limit,
+            retry_after_nanos,
         })
     }
 
     /// Charges the `rest` of a request's cost, beyond what it has paid on arrival.
     #[inline(never)]
-    pub(super) fn charge(
-        &mut self,
-        id: QuotaId,
-        operation: Operation,
-        rest: i64,
-        total: Option<Units>,
-    ) {
-        let Some(share) = self.share(id, operation) else { return };
-        total.into_iter().for_each(|total| share.record_cost(amount(total)));
-        share.settle(rest.max(0));
+    pub(super) fn charge(&mut self, id: QuotaId, operation: Operation, rest: i64) {
+        if let Some(share) = self.share(id, operation) {
+            share.settle(rest.max(0));
+        }
     }
 
     /// Adds the demand for the quotas at these positions. It is never idle, because the buckets are too small to last
@@ -183,7 +184,7 @@ impl QuotaBuckets {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Admission, Caps};
+    use super::super::{Admission, Caps, Units};
     use super::*;
 
     const QUOTA: QuotaId = QuotaId(2);
@@ -220,7 +221,7 @@ mod tests {
     #[test]
     fn tables_share_one_second_of_their_quota_without_a_partition_limit() {
         let (mut shard, later) = (shard(5_000), START + 100 * Nanos::PER_SECOND);
-        assert_eq!([1, 3, 5].map(|table| served(&mut shard, table, later)), [5_000, 0, 100_000]);
+        assert_eq!([1, 3, 5].map(|table| served(&mut shard, table, later)), [5_004, 0, 100_000]);
         let throttle = write(&mut shard, 3, 1, later).unwrap_err();
         assert_eq!((throttle.cause, throttle.limit), (Cause::Quota, 5_000));
         assert!(shard.consumed(1).by_cause().eq([("TableWriteAccountLimitExceeded", 1)]));
@@ -229,18 +230,30 @@ mod tests {
     }
 
     #[test]
+    fn a_small_share_is_used_up_by_clients_that_never_retry() {
+        for (units, per_second) in [(1_u64, 1_u64), (1, 50), (20, 50)] {
+            let mut shard = shard(2);
+            let at = |number: u64| START + number * Nanos::PER_SECOND / per_second;
+            let is_served = |number: &u64| write(&mut shard, 1, units, at(*number)).is_ok();
+            let served = units * (0..200 * per_second).filter(is_served).count() as u64;
+            let expected = 200 * per_second.min(2);
+            assert!(served.abs_diff(expected) <= expected / 10, "{served} of {expected} units");
+        }
+    }
+
+    #[test]
     fn a_batch_that_exceeds_the_bucket_passes_and_leaves_a_debt() {
         let mut shard = shard(10);
         assert_eq!(write(&mut shard, 1, 25, START), Ok(()));
         assert_eq!(
             write(&mut shard, 3, 1, START).unwrap_err().retry_after_nanos,
-            1_600 * Nanos::PER_MILLI
+            1_100 * Nanos::PER_MILLI
         );
     }
 
     #[test]
     fn index_writes_leave_a_debt_of_at_most_one_second_and_a_backfill_none() {
-        for (is_backfill, retry_millis) in [(true, None), (false, Some(1_010))] {
+        for (is_backfill, retry_millis) in [(true, None), (false, Some(960))] {
             let mut shard = shard(100);
             assert!(shard.has_quota(TableId(3), 3));
             (0..1_000).for_each(|_| shard.settle_exempt_write(3, (0, 5_000), is_backfill, START));

@@ -372,7 +372,7 @@ impl Admission {
         continues_page: bool,
         now: Nanos,
     ) -> Result<(), Throttle> {
-        let Arrival { table, group, operation, minimum, request_hash, .. } = *arrival;
+        let Arrival { table, group, operation, minimum, .. } = *arrival;
         let quota = self.has_quota(table, group).then(|| self.groups[group as usize].quota);
         let Some(id) = quota.flatten() else {
             return self.admit_exempt(arrival, continues_page, now);
@@ -386,7 +386,7 @@ impl Admission {
         }
         self.admit_exempt(arrival, continues_page, now)?;
         if let Some(share) = self.quotas.share(id, operation) {
-            share.take(request_hash, amount(minimum));
+            share.settle(amount(minimum));
         }
         Ok(())
     }
@@ -504,7 +504,7 @@ impl Admission {
         let cost = amount(part);
         self.shard.take(cost * weight(operation));
         if let Some(id) = *quota {
-            self.quotas.charge(id, operation, cost - amount(paid), total);
+            self.quotas.charge(id, operation, cost - amount(paid));
         }
         let Some(limits) = limits else { return };
         let Limited { partition, reservations, .. } = &mut limits.by_operation[at];

@@ -29,6 +29,9 @@ pub(super) const GRANT_NANOS: u64 = 350 * Nanos::PER_MILLI;
 const BRIDGE_NANOS: u64 = 1_500 * Nanos::PER_MILLI;
 /// The interval at which demand is measured.
 const SLOT_NANOS: u64 = 100 * Nanos::PER_MILLI;
+/// Bounds on a retry delay without a reservation. Clients must not spin, nor wait for a rate that the next grant raises.
+const RETRY_NANOS_MIN: u64 = 50 * Nanos::PER_MILLI;
+const RETRY_NANOS_MAX: u64 = 250 * Nanos::PER_MILLI;
 /// Demand is a moving average over about this many intervals.
 const SLOTS_SMOOTHED: i64 = 10;
 /// Throttled requests count as debt, up to the refill of this period. It is shorter than the time
@@ -235,6 +238,19 @@ impl Share {
                 _ => nanos,
             }
         })
+    }
+
+    /// Like [`Share::check`], but without reservations: any request passes while the debt is below `credit`.
+    pub(super) fn check_credit(&mut self, credit: i64, cost: i64, now: Nanos) -> Result<(), u64> {
+        let excess = -self.level_at(now).saturating_add(credit);
+        if excess < 0 {
+            return Ok(());
+        }
+        // A throttled request is demand too.
+        self.spent = self.spent.saturating_add(cost);
+        let at_own_rate = wait_nanos(excess, self.bucket.rate().max(1));
+        let at_whole_rate = wait_nanos(excess, self.limit.max(1));
+        Err(at_own_rate.clamp(RETRY_NANOS_MIN, RETRY_NANOS_MAX).max(at_whole_rate))
     }
 
     /// The tokens in the bucket; negative for a debt.
