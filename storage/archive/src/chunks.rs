@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Batch, json};
-use crate::replay::PartitionKeys;
+use crate::partition_keys::PartitionKeys;
 use crate::totals::Totals;
 use crate::transfers::Downloads;
 

@@ -44,6 +44,7 @@ mod jobs;
 pub mod layout;
 mod objects;
 mod owner;
+mod partition_keys;
 mod pins;
 mod rebuild;
 mod reference;

@@ -28,7 +28,6 @@ use crate::sort::{Merger, Sorted};
 use crate::timeline::Timeline;
 use crate::totals::Totals;
 pub use differences::Difference;
-pub(crate) use keys::PartitionKeys;
 pub use recipe::Recipe;
 pub(crate) use scan::{Piece, Scan, Scanned, Seen, sort_base};
 

@@ -12,13 +12,13 @@ use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use super::PartitionKeys;
 use super::recipe::{Recipe, Start};
 use super::trace::{Trace, combine, comparable_of};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Batch, Mark, RunId, Section, json};
 use crate::layout::Name;
+use crate::partition_keys::PartitionKeys;
 use crate::snapshot::{Anchor, LiveDigest};
 use crate::sort::{Change, Sorter};
 use crate::store::{REQUEST_COST_BYTES, REQUESTS_MAX};
