@@ -238,6 +238,8 @@ impl Sources {
     pub(crate) fn reset(&mut self, is_suspended: bool, now: Nanos) {
         let given = if is_suspended { Vec::new() } else { self.given.clone() };
         self.nodes = 0;
+        // The end of a connection during the standby says nothing about its shard.
+        self.all.iter_mut().for_each(|source| source.trouble = None);
         self.want(given.into_iter().map(|address| (None, address)), now);
     }
 

@@ -12,10 +12,13 @@ use forebay_net::replication::Topology;
 
 use super::{Connection, Rejection, describe, try_ask, unexpected};
 use crate::address::listed_by;
+use crate::console;
 use crate::exit::{Exit, Failure};
 
 /// How long to retry while no leader responds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// After so long, the operator learns what the command waits for.
+const NOTE_AFTER: Duration = Duration::from_secs(5);
 /// The pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -112,7 +115,7 @@ impl Cluster {
         &self,
         work: impl Fn(SocketAddr) -> Result<T, Rejection>,
     ) -> Result<T, Failure> {
-        let begun = Instant::now();
+        let (begun, mut has_noted) = (Instant::now(), false);
         loop {
             let leader = self.leader().map_err(Rejection::from);
             let failure = match leader.and_then(&work) {
@@ -122,6 +125,13 @@ impl Cluster {
             };
             if begun.elapsed() > RETRY_TIMEOUT {
                 return Err(failure);
+            }
+            if !has_noted && begun.elapsed() > NOTE_AFTER {
+                has_noted = true;
+                let why = failure.message;
+                console::note(&format!(
+                    "{why}; trying again. `forebay health` shows what is wrong"
+                ));
             }
             std::thread::sleep(RETRY_PAUSE);
         }

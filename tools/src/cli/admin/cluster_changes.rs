@@ -30,6 +30,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
 /// The same for a node that is cut off from the system group's leader.
 const CUT_OFF_FOLLOW_MAX: Duration = Duration::from_secs(5);
+/// A change that reaches all nodes sooner shows no progress.
+const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&Topology, Failure> {
@@ -176,7 +178,7 @@ pub(super) fn follow(
                 Err(failure) => silent.push(failure.message),
             }
         }
-        if shown != follow {
+        if shown != follow && (behind.is_empty() || began.elapsed() > PROGRESS_AFTER) {
             console::note(&format!("{what} on {follow} of {} nodes", nodes.len()));
             shown = follow;
         }

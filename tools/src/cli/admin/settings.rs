@@ -210,6 +210,11 @@ fn change(
     };
     let value = match value {
         Value::Places(places) => {
+            // The nodes do not have this command's working directory.
+            let is_relative = |it: &&String| !it.starts_with('/') && !it.contains("://");
+            if let Some(place) = places.iter().find(is_relative) {
+                return Err(usage(format!("'{place}' must begin with s3:// or with a slash")));
+            }
             let urls: Result<_, _> = places.iter().map(|it| bucket_url(it)).collect();
             Value::Places(urls.map_err(usage)?)
         }

@@ -262,7 +262,8 @@ fn reported_by(node: &Node) -> Vec<Finding> {
     }));
     for alarm in rows(&status["roles"]).flat_map(|role| rows(&role["alarms"])) {
         let message = text(&alarm["message"]);
-        all.push(critical(Kind::Clients, format!("{message}. See `forebay availability`.")));
+        let advice = "This alarm can outlast its cause by a minute. See `forebay availability`.";
+        all.push(critical(Kind::Clients, format!("{message}. {advice}")));
     }
     let clocks = rows(&status["clock_problems"]);
     all.extend(clocks.map(|it| warning(Kind::Clock, format!("{name}: {}.", text(it)))));

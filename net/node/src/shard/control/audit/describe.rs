@@ -381,8 +381,11 @@ impl Names<'_> {
                 about("", &hex(cluster_id))
             }
             ArchiveCommand::Report(report) => {
-                let days =
-                    report.retention_days.map(|it| format!(", retention {}", counted(it, "day")));
+                // The cluster setting overrides the node's file.
+                let list = self.groups.cluster().and_then(|it| it.topology());
+                let days = list.and_then(|it| it.settings.number(Setting::RETENTION));
+                let days = days.or(report.retention_days.map(u64::from));
+                let days = days.map(|it| format!(", retention {}", counted(it, "day")));
                 about("", &(self.node(report.node_id) + &days.unwrap_or_default()))
             }
             ArchiveCommand::Remember { changes, .. } => {
