@@ -421,7 +421,7 @@ async fn a_plans_run_restores_into_a_new_cluster_and_a_failing_plan_shows_in_hea
     }
     well(run(&lost, "backup plan put daily --tables shop-* --every 1d --keep 30d"));
     wait_for("a run", || stdout(&well(run(&lost, "backup runs"))).contains("complete"));
-    refused_with(run(&lost, "archive exclude shop-users"), 2, &["the backup plan daily names it"]);
+    refused_with(run(&lost, "archive exclude shop-users"), 1, &["the backup plan daily names it"]);
     assert!(
         stderr(&well(run(&lost, "restore shop-users --to copy --run daily"))).contains("1 item")
     );
