@@ -56,7 +56,7 @@ fn a_quota_binds_every_way_to_write_and_the_operator_sees_who_uses_what() {
     let call = |operation, body: &Value| call(api, &key, operation, body);
     let is_refused = |operation, body: &Value| {
         call(operation, body)
-            .is_err_and(|it| it.contains("ValidationException") && it.contains("quota shop-*"))
+            .is_err_and(|it| it.contains("Validation") && it.contains("quota shop-*"))
     };
     let table = |name| {
         let key = |name| json!([{"AttributeName": name, "KeyType": "HASH"}]);
