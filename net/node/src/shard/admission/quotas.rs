@@ -194,7 +194,10 @@ impl Quotas {
             }
             // The shares without GAC servers. Any of three replicas may answer eventual reads.
             let parts = [(held.max(3 * led), 3 * state.partitions), (led, state.partitions)];
-            admission.set_quota(id, state.quota.units(), parts, now);
+            // The first state can arrive before a new table has leaders, and would give the shard an empty bucket.
+            if self.known.contains_key(&id) {
+                admission.set_quota(id, state.quota.units(), parts, now);
+            }
             let was_full = self.known.get(&id).is_some_and(|it| it.1);
             let is_full = state.is_full.unwrap_or(was_full) && state.quota.bytes.is_some();
             self.known.insert(id, (state.quota, is_full, state.stream_bytes));
