@@ -431,7 +431,7 @@ async fn a_plans_run_restores_into_a_new_cluster_and_a_failing_plan_shows_in_hea
     wait_for("the report", || {
         stdout(&run(&lost, "jobs")).contains("backup plan typo: it has missed")
     });
-    assert!(lost.metric("forebay_archive_backup_problems") > 0);
+    assert!(lost.metrics().of("archive_backup_problems") > 0.0);
     assert!(stdout(&run(&lost, "health")).contains("backup plan typo"));
     lost.kill();
 

@@ -164,6 +164,7 @@ impl World {
                     .map_err(|it| format!("run {id} {it}"))?;
                 self.stats.plan_runs += 1;
                 self.stats.reused_backups += run.summary.reused as u64;
+                state.awaits_reuse &= run.summary.reused == 0;
             }
         }
         for (id, begun_micros) in planning.checked.extract_if(.., |id, _| !listed.contains_key(id))

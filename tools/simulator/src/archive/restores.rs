@@ -79,6 +79,8 @@ pub(crate) struct Restoring {
     starts_at: u64,
     /// When the clients stop.
     pub(super) ends_at: u64,
+    /// The table of the rollbacks rests until a run of the backup plan has reused a backup.
+    pub(super) awaits_reuse: bool,
     has_transactions: bool,
     /// The number of nodes that carry out backup plans and rollbacks.
     planners: usize,
@@ -107,6 +109,7 @@ impl Restoring {
         Restoring {
             starts_at: first_at + mixed(options.seed, 750) % (options.nanos / 3),
             ends_at: options.nanos,
+            awaits_reuse: options.seed.is_multiple_of(3),
             planners,
             has_transactions: options.transactions,
             open: goals.iter().map(|goal| (*goal, String::new())).collect(),

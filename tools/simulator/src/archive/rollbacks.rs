@@ -134,6 +134,10 @@ impl Operator {
                 record.filter(|it| it.status == TableStatus::Active);
             return Ok(());
         };
+        let awaits_reuse = {
+            let state = self.state.borrow();
+            state.awaits_reuse && now + REST_NANOS < state.ends_at
+        };
         let next = match stage {
             Stage::Fill(keys) if keys.is_empty() => Stage::Rest(now + REST_NANOS),
             Stage::Fill(keys) => {
@@ -143,7 +147,7 @@ impl Operator {
                     keys.into_iter().zip(written).filter(|it| !it.1).map(|it| it.0).collect(),
                 )
             }
-            Stage::Rest(until) if now >= until => {
+            Stage::Rest(until) if now >= until && !awaits_reuse => {
                 let micros = mark(&self.cluster.shards(CLUSTER), &*self.host, table, PATIENCE)
                     .await
                     .map_err(of_archive)?;
