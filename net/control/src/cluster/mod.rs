@@ -323,18 +323,13 @@ impl SystemState {
     /// Sets the list of nodes.
     pub fn set_nodes(&mut self, topology: Arc<Topology>) {
         self.placement.set_nodes(&topology);
+        self.balances = topology.settings.flag(Setting::BALANCE).unwrap_or(self.balances);
         self.placement.moving.enable(self.balances);
         self.archiving.learn_settings(&topology.settings);
         self.context.topology = Some(topology);
         self.drains.apply(&self.context, &mut self.placement);
         self.maintenance.apply(&self.context, &mut self.placement);
         nodes::leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
-    }
-
-    /// Turns automatic rebalancing on or off.
-    pub fn set_balances(&mut self, balances: bool) {
-        self.balances = balances;
-        self.placement.moving.enable(balances);
     }
 
     /// Does a bounded amount of the pending background work. The shard calls this function in every turn of its event

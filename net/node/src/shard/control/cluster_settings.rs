@@ -23,11 +23,8 @@ impl Shard {
         if let Some(nanos) = nanos(Setting::REBUILD_AFTER) {
             system.rebuild_after_nanos = (nanos > 0).then_some(nanos);
         }
-        system.balances = settings.flag(Setting::BALANCE).unwrap_or(system.balances);
-        let (replace, rebuild, balances) =
-            (system.replace_after_nanos, system.rebuild_after_nanos, system.balances);
+        let (replace, rebuild) = (system.replace_after_nanos, system.rebuild_after_nanos);
         if let Some(lead) = system.lead_mut() {
-            lead.set_balances(balances);
             lead.placement.set_delays(replace, rebuild);
         }
         control.settings.shares_zones =
