@@ -99,6 +99,7 @@ use tables::features::Deriving;
 pub use tables::homes::HEALTHY_HOME;
 pub use tables::kept_streams;
 pub use tables::members::{exact_range, member_payload, with_boundaries};
+pub use tables::quotas::{QuotaSpace, delete_surplus_stream};
 pub use tables::settings::NotStored;
 pub use tables::splits::SplitVerdict;
 

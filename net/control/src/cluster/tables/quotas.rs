@@ -311,7 +311,20 @@ fn full_copies(indexes: &[&Index]) -> u64 {
     indexes.iter().filter(|it| it.projected == Projected::All).count() as u64
 }
 
-impl SystemState {
+/// Admits the restores and indexes for which their quota has space.
+pub struct QuotaSpace<'a> {
+    catalog: &'a Catalog,
+    creations: &'a Creations,
+    quota_accounts: &'a mut QuotaAccounts,
+}
+
+impl<'a> QuotaSpace<'a> {
+    /// Borrows the leader's tables and accounts.
+    pub fn of(lead: &'a mut SystemState) -> QuotaSpace<'a> {
+        let SystemState { catalog, creations, quota_accounts, .. } = lead;
+        QuotaSpace { catalog, creations, quota_accounts }
+    }
+
     /// Checks that the quota of the table `name` has space for so many more bytes. The error is a message for the user.
     fn check_bytes(
         &mut self,
@@ -319,12 +332,12 @@ impl SystemState {
         bytes: impl FnOnce(&Account) -> u64,
         now: Nanos,
     ) -> Result<(), String> {
-        let SystemState { catalog, creations, quota_accounts, .. } = self;
+        let (catalog, creations) = (self.catalog, self.creations);
         let Some(stored @ (_, Quota { pattern, bytes: Some(max), .. })) = catalog.quota_for(name)
         else {
             return Ok(());
         };
-        let account = quota_accounts.current(catalog, stored, now);
+        let account = self.quota_accounts.current(catalog, stored, now);
         account.restores.retain(|id, _| {
             catalog.is_restoring(*id) && catalog.quota_name(*id).is_some()
                 || creations.queue.iter().any(|it| it.record.id == *id)
@@ -347,8 +360,8 @@ impl SystemState {
     }
 
     /// Checks that the quota has space for a restore of items of so many `bytes`, and for its indexes. Returns the bytes
-    /// for [`SystemState::reserve_quota`].
-    pub fn check_restore_quota(
+    /// for [`QuotaSpace::reserve`].
+    pub fn check_restore(
         &mut self,
         name: &str,
         bytes: u64,
@@ -361,7 +374,7 @@ impl SystemState {
 
     /// Counts the bytes of a restore that has just begun. A new leader does not know them, but shards refuse a
     /// restore's writes under a full quota.
-    pub fn reserve_quota(&mut self, name: &str, table: TableId, bytes: u64) {
+    pub fn reserve(&mut self, name: &str, table: TableId, bytes: u64) {
         if let Some((id, _)) = self.catalog.quota_for(name).filter(|it| it.1.bytes.is_some()) {
             self.quota_accounts.accounts.entry(*id).or_default().restores.insert(table, bytes);
         }
@@ -369,7 +382,7 @@ impl SystemState {
 
     /// Checks that the quota has space for those of the `indexes` that the table lacks, because nothing refuses a
     /// backfill's writes. One index that omits attributes may begin whatever its size, which only its backfill tells.
-    pub fn check_index_quota(
+    pub fn check_indexes(
         &mut self,
         table: TableId,
         indexes: &[Index],
@@ -383,20 +396,18 @@ impl SystemState {
         let (name, copies) = (old.record.name.clone(), full_copies(&new).max(others));
         self.check_bytes(&name, |account| copies * account.bytes_of(table), now)
     }
+}
 
-    /// Deletes a kept stream whose quota is full.
-    #[inline]
-    pub fn free_quota(&mut self) {
-        if let Some(id) = self.quota_accounts.surplus.take()
-            && self.may_work()
-            && self.catalog.is_usable(id)
-        {
-            let name = self.catalog.quota_name(id).unwrap_or_default();
-            tracing::warn!(
-                "a quota is full: deleting the stream of the deleted table {name} early"
-            );
-            self.delete(id);
-        }
+/// Deletes a kept stream whose quota is full.
+#[inline]
+pub fn delete_surplus_stream(lead: &mut SystemState) {
+    if let Some(id) = lead.quota_accounts.surplus.take()
+        && lead.may_work()
+        && lead.catalog.is_usable(id)
+    {
+        let name = lead.catalog.quota_name(id).unwrap_or_default();
+        tracing::warn!("a quota is full: deleting the stream of the deleted table {name} early");
+        lead.delete(id);
     }
 }
 

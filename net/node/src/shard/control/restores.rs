@@ -25,7 +25,7 @@ use super::{Control, System};
 use crate::admin::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::audit::{Record, Verdict};
 use crate::cluster::PARTITIONS_MAX;
-use crate::cluster::{NewTable, NotStored, RESTORES_MAX};
+use crate::cluster::{NewTable, NotStored, QuotaSpace, RESTORES_MAX};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -259,8 +259,8 @@ impl Control {
         let (created_unix_millis, now) = (groups.unix_micros() / 1000, groups.now);
         let (lead, _) = self.system.serve(groups, requests)?;
         check_name_is_free(lead, &source.name, None, created_unix_millis)?;
-        let reserved_bytes = lead
-            .check_restore_quota(&source.name, bytes, &settings.features.indexes, now)
+        let reserved_bytes = QuotaSpace::of(lead)
+            .check_restore(&source.name, bytes, &settings.features.indexes, now)
             .map_err(Refusal::over_quota)?;
         if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
@@ -283,7 +283,7 @@ impl Control {
             settings,
             partitions_min,
         )?;
-        lead.reserve_quota(&source.name, id, reserved_bytes);
+        QuotaSpace::of(lead).reserve(&source.name, id, reserved_bytes);
         Ok(id)
     }
 }

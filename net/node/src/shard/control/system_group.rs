@@ -426,7 +426,7 @@ impl Control {
         let lead = self.system.leader_mut()?;
         lead.work(now);
         crate::cluster::kept_streams::expire(lead, || groups.confirmed_expiry_micros());
-        lead.free_quota();
+        crate::cluster::delete_surplus_stream(lead);
         self.system.propose_writes(groups, requests);
         let lead = self.system.leader_mut()?;
         let (orders, answers, wake_at) =

@@ -15,7 +15,7 @@ use super::regions::replica_change;
 use super::tables::{named, new_table};
 use super::{Control, System};
 use crate::cluster::PARTITIONS_MAX;
-use crate::cluster::{NotStored, SystemState};
+use crate::cluster::{NotStored, QuotaSpace, SystemState};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -82,7 +82,8 @@ impl Control {
         };
         // Partitions that are too wide for the new capacity split when they are used.
         partitions_for(enforced, caps)?;
-        lead.check_index_quota(table, &settings.features.indexes, now)
+        QuotaSpace::of(lead)
+            .check_indexes(table, &settings.features.indexes, now)
             .map_err(Refusal::over_quota)?;
         if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
             return Ok(reply(lead, groups, requests, caller, table));
