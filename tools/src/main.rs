@@ -223,7 +223,9 @@ mod tests {
     fn check_options(command: &clap::Command) {
         let (name, flags) = (command.get_bin_name().unwrap(), command.get_arguments());
         let flags = Vec::from_iter(flags.filter_map(clap::Arg::get_long));
-        assert_eq!(flags.contains(&"node"), flags.contains(&"certificates"), "{name}");
+        // The folder of certificates is the first argument of `certs`.
+        let has_certificates = flags.contains(&"certificates") || name == "forebay certs";
+        assert_eq!(flags.contains(&"node"), has_certificates, "{name}");
         let is_listing = ["list", "describe"].contains(&command.get_name());
         assert!(!is_listing || flags.contains(&"json"), "{name} lacks --json");
         command.get_subcommands().filter(|it| it.get_name() != "help").for_each(check_options);
