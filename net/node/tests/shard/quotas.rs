@@ -383,7 +383,7 @@ fn the_metrics_units_equal_the_consumed_capacity_through_a_split_and_a_leaders_d
             assert!(is_served, "request {number}");
             *consumed += cluster.envelope.get().consumed.unwrap().halves;
         }
-        cluster.millis(20);
+        cluster.millis(40);
     }
     cluster.millis(3_000);
     let (counted, stored_bytes) = scraper.scrape(&cluster);

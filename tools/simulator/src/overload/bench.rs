@@ -164,8 +164,8 @@ async fn operate(auditor: Auditor, desk: Rc<RefCell<Desk>>) {
             auditor.until("the index", async || auditor.configure(&table, &features).await).await;
         }
         let command = desk.borrow().command.as_ref().map(AdminCommand::to_json);
-        if let Some((command, leader)) = command.zip(auditor.0.system_leader())
-            && auditor.0.send(leader, &AdminRequest { command: &command }).await.is_ok()
+        if let Some(command) = command
+            && auditor.0.offer(&AdminRequest { command: &command }).await
         {
             desk.borrow_mut().command = None;
         }
