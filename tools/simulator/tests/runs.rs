@@ -169,6 +169,11 @@ pub(crate) fn plans(seed: u64) -> Options {
     Options { plans: true, ..restores(seed) }
 }
 
+/// A minute, with one of the seeds that rest a table until a run has reused its backup.
+pub(crate) fn plans_with_reuse(seed: u64) -> Options {
+    Options { nanos: 60_000_000_000, ..plans(3 * seed) }
+}
+
 pub(crate) fn restores(seed: u64) -> Options {
     Options { restores: true, ..transactions_and_archive(seed) }
 }

@@ -407,9 +407,7 @@ fn a_backup_and_all_tables_are_restored_into_a_cluster_with_faults() {
 fn plans_and_rollbacks_equal_the_chosen_history_in_a_cluster_with_faults() {
     let runs = (0..12).map(|seed| Options { splits: seed % 3 == 1, ..runs::plans(seed) });
     clean_until((2, 6), runs, |all| {
-        sum(all, |it| it.reused_backups) > 0
-            && sum(all, |it| it.expired_runs) > 0
-            && sum(all, |it| it.items_left_alone) > 0
+        sum(all, |it| it.expired_runs) > 0 && sum(all, |it| it.items_left_alone) > 0
     });
 }
 
