@@ -212,15 +212,19 @@ fn a_run_does_not_reuse_a_backup_that_has_lost_a_chunk() {
 #[test]
 fn tables_are_marked_at_one_time_unless_a_wrong_clock_has_put_some_far_ahead() {
     let setup = Setup::new(5);
-    (7..10).for_each(|table| setup.model.add_empty_table(table));
+    (107..110).for_each(|table| setup.model.add_empty_table(table));
     setup.run(async |_| {
         let now_micros = setup.settle().await;
         let (near_micros, far_micros) = (now_micros + 10_000_000, now_micros + 86_400_000_000);
         setup.model.raise(2, near_micros);
         setup.model.raise(4, far_micros);
-        let marks =
-            mark_together(&setup.client(0..NODES), &*setup.world, &[7, 8, 9, 10], PATIENCE / 10)
-                .await;
+        let marks = mark_together(
+            &setup.client(0..NODES),
+            &*setup.world,
+            &[107, 108, 109, 110],
+            PATIENCE / 10,
+        )
+        .await;
         let [Ok(first), Ok(second), Ok(ahead), Err(_)] = Vec::from_iter(marks.values())[..] else {
             panic!("{marks:?}")
         };
