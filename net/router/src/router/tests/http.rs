@@ -215,8 +215,8 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage_unless_the_
     assert_eq!(statuses(&mut world), [200, 400, 200]);
     assert_eq!(
         (world.memds[0].polls - polls, world.memds[0].questions),
-        (4, 1),
-        "only the health check has a lookup"
+        (4, 2),
+        "only the health check and the report of the key's use have a lookup"
     );
     world.send_http(conn, large_put(2));
     run_jobs(&mut world, &mut jobs);
