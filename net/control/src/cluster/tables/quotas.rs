@@ -268,9 +268,9 @@ impl QuotaAccounts {
             account.first_reported_at.get_or_insert(now);
             if now >= account.sum_at {
                 account.sum(catalog, quota, now);
-                if account.is_full {
-                    self.surplus = account.oldest_kept_stream(catalog).or(self.surplus);
-                }
+            }
+            if account.is_full {
+                self.surplus = account.oldest_kept_stream(catalog).or(self.surplus);
             }
             (*id, Some(account.state(quota, now)))
         };
