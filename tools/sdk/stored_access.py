@@ -48,7 +48,12 @@ def add_to_counter(client: Any, amount: int) -> None:
 
 
 def lists(site: Site, node: Any) -> dict[str, Any]:
-    return {name: json.loads(site.run("admin", name, "list", "--json", *node.at)) for name in LISTS}
+    """The access list without the keys' last uses, which the checks change."""
+
+    def settled(entry: dict[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in entry.items() if name != "last_used_unix_seconds"}
+
+    return {name: json.loads(site.run("admin", name, "list", "--json", *node.at), object_hook=settled) for name in LISTS}
 
 
 def confined(site: Site, version: int, facts: dict[str, Any]) -> list[str]:
@@ -89,9 +94,7 @@ def confined(site: Site, version: int, facts: dict[str, Any]) -> list[str]:
     role = admin("roles", "put", "shop", "--trust", trust, "--policy", "tenant", "--tag", "tenant=key-1")
     facts |= {"role": role.strip(), "token": issuer_key.token()}
     until(lambda: error_of(lambda: facts.update(session=assume_role(endpoint, facts))) is None)
-    # Release 0.5.0 has a command of its own for the lease.
-    lease = ["settings", "lease"] if "  settings  " in site.run("admin", "--help") else ["lease"]
-    admin(*lease, "500ms")
+    admin("settings", "lease", "500ms")
     admin("leading-zones", "0", "--table", "orders")
     facts |= {"lists": lists(site, node), "leadership": admin("leading-zones")}
     # The archive needs a few seconds for the access list and the items.
