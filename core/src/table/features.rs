@@ -64,6 +64,21 @@ impl Index {
         self.schema.vector().is_some()
     }
 
+    /// Its capacity in a table with this [operator's limit](super::TableSettings::operator_limit), whose read units it
+    /// cannot exceed. Without declared units, it can write two rows for each write of the table, as a changed key needs.
+    #[must_use]
+    pub fn capacity_under(&self, limit: Option<Capacity>) -> Option<Capacity> {
+        let Some(Capacity::Provisioned { read_units, write_units }) = limit else {
+            return self.declared_capacity;
+        };
+        Some(match self.declared_capacity {
+            Some(Capacity::Provisioned { read_units: declared, write_units }) => {
+                Capacity::Provisioned { read_units: declared.min(read_units), write_units }
+            }
+            _ => Capacity::Provisioned { read_units, write_units: write_units.saturating_mul(2) },
+        })
+    }
+
     /// Whether it is a global secondary index.
     #[must_use]
     pub fn is_global(&self) -> bool {

@@ -160,8 +160,8 @@ impl TableSettings {
             || self.feature_state.replicas.as_ref().is_some_and(|it| it.is_filling())
     }
 
-    /// The table's `enforced` capacity, if it is a limit that an operator has set. Release 0.5.0 has not recorded who
-    /// set a limit, so one that differs from the declared capacity counts as an operator's.
+    /// The table's `enforced` capacity, if it is a limit that an operator has set. Release 0.5.0 has not recorded a
+    /// limit's origin, so one that differs from the declared capacity counts as an operator's.
     #[must_use]
     pub fn operator_limit(&self, enforced: Option<Capacity>) -> Option<Capacity> {
         let is_undeclared = enforced != self.declared_capacity && self.derived.is_none();
@@ -169,8 +169,8 @@ impl TableSettings {
         enforced.filter(|it| is_operators && *it != Capacity::Unmetered)
     }
 
-    /// Records who has set the `enforced` capacity, unless [`TableSettings::operator_limit`] infers that anyway. Call it
-    /// after the declared capacity has changed.
+    /// Records whether an operator has set the `enforced` capacity, unless [`TableSettings::operator_limit`] infers
+    /// that anyway. Call it after the declared capacity has changed.
     pub fn note_limit(&mut self, enforced: Option<Capacity>, is_operators: bool) {
         self.history.is_operator_limit = None;
         let is_limit = enforced.is_some_and(|it| it != Capacity::Unmetered);

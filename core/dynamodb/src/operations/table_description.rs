@@ -207,7 +207,7 @@ impl Table {
             status => status,
         };
         if index.is_global() {
-            describe_throughput(&mut description, index.declared_capacity);
+            describe_throughput(&mut description, index.capacity_under(self.operator_limit));
             self.describe_limits(&mut description, Some(&index.name), status.name());
         }
         description["IndexStatus"] = json!(status.name());

@@ -19,11 +19,12 @@ use forebay_core::admission::Capacity;
 use forebay_core::derived;
 use forebay_core::ids::TableId;
 use forebay_core::table::{
-    Derived, FeatureState, IndexState, Progress, TableRecord, TableSettings, TableStatus,
+    Derived, FeatureState, IndexState, Progress, TableSettings, TableStatus,
 };
 use forebay_core::time::Nanos;
 
 use crate::change_order::ChangeOrder;
+use crate::cluster::tables::catalog::Table;
 use crate::cluster::tables::kept_streams;
 use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
 
@@ -125,10 +126,12 @@ impl Deriving {
 }
 
 /// The capacity limit that is enforced on a derived table. Only the table of a global secondary index has one.
-fn capacity_of(base: &TableRecord, derived: &Derived) -> Option<Capacity> {
-    let enforced = base.capacity.filter(|capacity| *capacity != Capacity::Unmetered)?;
+fn capacity_of(base: &Table, derived: &Derived) -> Option<Capacity> {
+    let enforced = base.record.capacity.filter(|capacity| *capacity != Capacity::Unmetered)?;
     let index = derived.index.as_ref().filter(|index| !index.is_local)?;
-    index.declared_capacity.or(Some(enforced).filter(|it| *it == Capacity::OnDemand))
+    // **Rule (operator's limit).** Otherwise a new index would serve the table's items at any rate.
+    let limit = base.settings.operator_limit(Some(enforced)).filter(|_| index.is_global());
+    index.capacity_under(limit).or(Some(enforced).filter(|it| *it == Capacity::OnDemand))
 }
 
 impl Creations {
@@ -260,10 +263,7 @@ impl SystemState {
         let mut wanted = base.map_or_else(Vec::new, |base| {
             let TableSettings { features, feature_state, .. } = &base.settings;
             let tables = feature_state.derived_tables(id.0, &base.record.name, features);
-            tables
-                .into_iter()
-                .map(|(name, it)| (name, capacity_of(&base.record, &it), it))
-                .collect()
+            tables.into_iter().map(|(name, it)| (name, capacity_of(base, &it), it)).collect()
         });
         let existing = self.deriving.by_base.range((id, TableId(0))..=(id, TableId(u64::MAX)));
         let existing = existing.map(|(_, derived)| *derived);

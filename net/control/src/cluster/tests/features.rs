@@ -112,6 +112,27 @@ fn a_derived_table_follows_its_index_and_users_cannot_change_it() {
 }
 
 #[test]
+fn an_index_serves_no_more_reads_than_an_operators_limit_allows_its_table() {
+    let units = |read_units, write_units| Capacity::Provisioned { read_units, write_units };
+    let (mut world, shop) = World::with_index();
+    for (limit, declared, of_index) in [
+        (units(10, 5), Some(units(3000, 7)), units(10, 7)),
+        (units(20, 5), Some(DECLARED), DECLARED),
+        (units(30, 5), Some(Capacity::OnDemand), units(30, 10)),
+        (units(40, 5), None, units(40, 10)),
+        (Capacity::Unmetered, Some(DECLARED), Capacity::Unmetered),
+    ] {
+        let mut features = features("price");
+        features.indexes[0].declared_capacity = declared;
+        world.declare(shop, features, None);
+        world.settle_derived();
+        assert!(world.state.set_capacity(shop, limit).is_ok_and(|is_new| is_new));
+        world.settle_derived();
+        assert_eq!(world.index().0.capacity, Some(of_index), "{limit}");
+    }
+}
+
+#[test]
 fn a_new_leader_replaces_and_deletes_derived_tables_from_any_point() {
     for turns in 1..25 {
         let (mut world, shop) = World::with_index();
