@@ -154,6 +154,8 @@ struct Account {
     sum_at: Nanos,
     used_up_since: Option<Nanos>,
     is_full: bool,
+    /// The kept stream that must give way, until a report takes it.
+    surplus: Option<TableId>,
 }
 
 impl Account {
@@ -206,6 +208,7 @@ impl Account {
         let is_used_up = quota.bytes.is_some_and(|max| self.bytes >= max);
         self.used_up_since = is_used_up.then(|| self.used_up_since.unwrap_or(now));
         let is_full = self.used_up_since.is_some_and(|at| now.since(at) >= CONFIRM_NANOS);
+        self.surplus = if is_full { self.oldest_kept_stream(catalog) } else { None };
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => {
                 tracing::warn!("the quota {} is full: Puts and Updates fail", quota.pattern)
@@ -269,9 +272,7 @@ impl QuotaAccounts {
             if now >= account.sum_at {
                 account.sum(catalog, quota, now);
             }
-            if account.is_full {
-                self.surplus = account.oldest_kept_stream(catalog).or(self.surplus);
-            }
+            self.surplus = account.surplus.take().or(self.surplus);
             (*id, Some(account.state(quota, now)))
         };
         QuotaStates { ballot, states: report.quotas.iter().map(state).collect() }
