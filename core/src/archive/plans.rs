@@ -77,7 +77,7 @@ pub enum RunState {
 pub struct RunSummary {
     /// The archive's folder that has the run.
     pub cluster: ClusterId,
-    /// It has the form of a backup's id.
+    /// It has the form of a backup's id, and is greater than those of the plan's earlier runs.
     pub id: String,
     /// Its plan's name.
     pub plan: String,

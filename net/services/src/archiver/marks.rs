@@ -103,7 +103,7 @@ pub(crate) async fn mark_together(
             let marker = marker(table);
             let micros =
                 if planted::has(Bug::MarkTablesApart) { own_micros } else { common_micros };
-            let restarted = || Error::Behind("its archiving has begun anew".to_owned());
+            let restarted = || Error::Behind("its archiving has restarted".to_owned());
             let closed = marker.within(patience, marker.close(&begun, micros)).await;
             (table, closed.and_then(|is_closed| is_closed.then_some(micros).ok_or_else(restarted)))
         };

@@ -60,7 +60,7 @@ pub struct Backup {
     /// Its estimated size, while it is restorable only through its pin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned_bytes: Option<u64>,
-    /// Who has made it, unless an application has. Rights on its table then do not suffice to delete it.
+    /// None if an application has made it. Rights on its table suffice to delete only such a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maker: Option<Maker>,
 }
@@ -104,6 +104,18 @@ impl Backup {
     #[must_use]
     pub fn id_of(micros: u64, number: u32) -> String {
         format!("{:014}-{number:08x}", micros / 1000)
+    }
+
+    /// `id`, with a later time if that is needed to make it greater than `earlier`.
+    #[must_use]
+    pub fn id_after(id: &str, earlier: &str) -> String {
+        let millis = earlier.split('-').next().and_then(|it| it.parse::<u64>().ok());
+        match (millis, id.split_once('-')) {
+            (Some(millis), Some((_, number))) if id <= earlier => {
+                format!("{:014}-{number}", millis + 1)
+            }
+            _ => id.to_owned(),
+        }
     }
 
     /// Records the backup as incomplete. [`Backup::write`] completes it.

@@ -1,18 +1,19 @@
 //! Finds the runs of backup plans for the commands, deletes one on request, and plans the restore of one.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
 use forebay_archive::{Backup, ClusterId, Error, PlanRun, RunRecord};
 use forebay_core::archive::{PlanCommand, RunState, RunSummary};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::backup::catalog::of_backup;
 use crate::backup::restore::{Occupant, Plan, Planned, taken};
 use crate::backup::{Catalog, Result, SystemClient, of_archive};
 
 /// Records that are read at a time.
-const READS_MAX: usize = 16;
+pub(super) const READS_MAX: usize = 16;
 
 fn no_run(wanted: &str) -> BackupError {
     let message = format!(
@@ -40,44 +41,53 @@ impl Catalog {
         Ok(ids)
     }
 
-    /// The first runs after an id. An unreadable one is left out; the planner reports it.
+    /// An unreadable run is left out; the planner reports it.
+    fn read_runs(
+        &self,
+        ids: impl Iterator<Item = (String, ClusterId)>,
+    ) -> impl Stream<Item = Result<RunSummary>> {
+        let read = move |(id, folder): (String, ClusterId)| async move {
+            match self.archive.backups_of(folder).runs().get(&id).await {
+                Err(Error::Corrupt { .. }) => Ok(None),
+                run => run.map(|it| it.map(|it| it.summary)).map_err(of_archive),
+            }
+        };
+        stream::iter(ids).map(read).buffered(READS_MAX).try_filter_map(|it| ready(Ok(it)))
+    }
+
+    /// The first runs after an id.
     pub(in crate::backup) async fn runs(
         &self,
         after: &str,
         limit: usize,
     ) -> Result<Vec<RunSummary>> {
-        let read = async |(id, folder): (String, ClusterId)| match self
-            .archive
-            .backups_of(folder)
-            .runs()
-            .get(&id)
-            .await
-        {
-            Err(Error::Corrupt { .. }) => Ok(None),
-            run => run.map(|it| it.map(|it| it.summary)).map_err(of_archive),
-        };
         let ids = self.run_ids().await?.into_iter().filter(|(id, _)| id.as_str() > after);
-        let runs = stream::iter(ids).map(&read).buffered(READS_MAX);
-        runs.try_filter_map(|it| std::future::ready(Ok(it))).take(limit).try_collect().await
+        self.read_runs(ids).take(limit).try_collect().await
+    }
+
+    /// For a cluster's own plan, it reads no older runs.
+    async fn last_complete_run(&self, plan: &str) -> Result<Option<RunSummary>> {
+        let newest_first = self.read_runs(self.run_ids().await?.into_iter().rev());
+        let complete =
+            newest_first.try_filter(|it| ready(it.plan == plan && it.state == RunState::Complete));
+        let limit = if self.own.is_some() { 1 } else { usize::MAX };
+        let complete: Vec<_> = complete.take(limit).try_collect().await?;
+        let folders = BTreeSet::from_iter(complete.iter().map(|it| it.cluster));
+        if folders.len() > 1 {
+            let flags: String = folders.iter().map(|it| format!("\n  --cluster-id {it}")).collect();
+            let message = format!(
+                "several clusters have a plan named {plan}; name a run, or choose one:{flags}"
+            );
+            return Err(BackupError::new(BackupFault::Invalid, message));
+        }
+        Ok(complete.into_iter().next())
     }
 
     /// The run with this id, or else the last complete run of the plan with this name.
     pub async fn run(&self, wanted: &str) -> Result<PlanRun> {
         let mut found = self.run_ids().await?.into_iter().find(|(id, _)| id == wanted);
         if found.is_none() {
-            let runs = self.runs("", usize::MAX).await?;
-            let folders = BTreeSet::from_iter(
-                runs.iter().filter(|it| it.plan == wanted).map(|it| it.cluster),
-            );
-            if self.own.is_none() && folders.len() > 1 {
-                let flags: String =
-                    folders.iter().map(|it| format!("\n  --cluster-id {it}")).collect();
-                let message = format!(
-                    "several clusters have a plan named {wanted}; name a run, or choose one:{flags}"
-                );
-                return Err(BackupError::new(BackupFault::Invalid, message));
-            }
-            found = RunSummary::last_complete(&runs, wanted).map(|it| (it.id.clone(), it.cluster));
+            found = self.last_complete_run(wanted).await?.map(|it| (it.id, it.cluster));
         }
         let (id, folder) = found.ok_or_else(|| no_run(wanted))?;
         self.archive
@@ -152,9 +162,8 @@ impl Catalog {
                         .plans
                         .iter()
                         .any(|it| it.name == run.plan);
-                    let runs = self.runs("", usize::MAX).await?;
                     if has_plan
-                        && RunSummary::last_complete(&runs, &run.plan).is_some_and(|it| it.id == id)
+                        && self.last_complete_run(&run.plan).await?.is_some_and(|it| it.id == id)
                     {
                         return in_use(format!(
                             "run {id} is the last complete one of the plan {}; delete the plan first",

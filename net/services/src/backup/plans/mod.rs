@@ -27,6 +27,7 @@ use forebay_archive::{Backup, ClusterId, Recipe, RunRecord};
 use forebay_core::archive::{BackupPlan, PlanCommand, RunState, RunSummary};
 use forebay_dynamodb::backup::BackupFault;
 use futures_util::future::join3;
+use futures_util::{StreamExt as _, stream};
 use tokio::sync::Mutex;
 
 use super::{Catalog, Result, SystemClient, of_archive};
@@ -194,21 +195,27 @@ impl Planner {
         let (mut all, mut has_expired, mut unreadable) = (Vec::new(), false, None);
         for folder in folders {
             let runs = self.catalog.archive.backups_of(folder).runs();
+            let mut unread = Vec::new();
             for (id, record) in runs.list().await.map_err(of_archive)? {
                 match (record, ended.get(&(folder, id.clone()))) {
                     (RunRecord::Expired, _) => has_expired = true,
                     (_, Some(run)) => all.push(run.clone()),
-                    _ => match runs.get(&id).await.map_err(of_archive) {
-                        Ok(run) => all.extend(run.map(|it| it.summary)),
-                        Err(error) if error.fault == BackupFault::Unavailable => return Err(error),
-                        Err(error) => {
-                            let advice =
-                                format!("repair it, or run `forebay backup delete --run {id}`");
-                            unreadable = Some(format!(
-                                "no run of a backup plan can be deleted: {error}; {advice}"
-                            ));
-                        }
-                    },
+                    _ => unread.push(id),
+                }
+            }
+            let read = |id: String| async move { (runs.get(&id).await.map_err(of_archive), id) };
+            let mut read = stream::iter(unread).map(read).buffered(lookup::READS_MAX);
+            while let Some((run, id)) = read.next().await {
+                match run {
+                    Ok(run) => all.extend(run.map(|it| it.summary)),
+                    Err(error) if error.fault == BackupFault::Unavailable => return Err(error),
+                    Err(error) => {
+                        let advice =
+                            format!("repair it, or run `forebay backup delete --run {id}`");
+                        unreadable = Some(format!(
+                            "no run of a backup plan can be deleted: {error}; {advice}"
+                        ));
+                    }
                 }
             }
         }

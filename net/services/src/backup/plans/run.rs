@@ -114,7 +114,10 @@ impl Planner {
         let inherited =
             if runs.is_empty() { self.catalog.runs("", usize::MAX).await? } else { Vec::new() };
         let earlier = runs.iter().chain(&inherited).filter(|it| it.plan == plan.name);
-        run.summary.number = earlier.map(|it| it.number).max().unwrap_or(0) + 1;
+        run.summary.number = earlier.clone().map(|it| it.number).max().unwrap_or(0) + 1;
+        // A wrong clock may have put an earlier run's time ahead.
+        let last_id = earlier.map(|it| it.id.as_str()).max().unwrap_or_default();
+        run.summary.id = Backup::id_after(&run.summary.id, last_id);
         stored.put(&run).await.map_err(of_archive)?;
         Ok(run.summary.id)
     }
@@ -178,7 +181,6 @@ impl Planner {
             number: 0,
             time_micros,
             begun_micros,
-
             previous: previous
                 .filter(|_| tables.iter().any(|it| it.is_reused))
                 .map(|it| it.summary.id.clone()),

@@ -195,6 +195,27 @@ fn an_operator_stops_an_unfinished_run_by_deleting_it() {
 }
 
 #[test]
+fn a_plans_name_finds_its_last_run_among_many_although_their_times_are_ahead() {
+    let setup = Setup::new(8);
+    setup.run_plan(100, async |planner| {
+        let mut run = setup.await_run(1).await;
+        let runs = setup.archive.backups_of(TABLE.cluster).runs();
+        for number in 2..200 {
+            let micros = run.summary.time_micros + number * 86_400_000_000;
+            (run.summary.id, run.summary.number) = (Backup::id_of(micros, 0), number);
+            runs.put(&run).await.unwrap();
+        }
+        planner.note_change();
+        setup.world.pause(1500 * INTERVAL_SECONDS).await;
+        let read_before = setup.archive.store.read_bytes();
+        assert_eq!(setup.catalog().run("daily").await.unwrap().summary.number, 200);
+        let run_bytes = serde_json::to_vec(&run).unwrap().len() as u64;
+        let read_bytes = setup.archive.store.read_bytes() - read_before;
+        assert!((run_bytes / 2..50 * run_bytes).contains(&read_bytes), "{read_bytes}");
+    });
+}
+
+#[test]
 fn a_run_does_not_reuse_a_backup_that_has_lost_a_chunk() {
     let setup = Setup::new(4);
     setup.run_plan(100, async |_| {
