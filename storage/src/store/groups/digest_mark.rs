@@ -112,7 +112,8 @@ impl DigestMark {
     }
 }
 
-/// Applies a row of a chosen entry to the group with this id and lineage. Returns the bytes of its key and item.
+/// Applies a row of a chosen entry to the group with this id and lineage. Returns the bytes of its key and item,
+/// or 0 for a reserved row.
 #[inline]
 pub(in crate::store) fn apply_row(
     overlay: &mut Overlay,
@@ -123,7 +124,8 @@ pub(in crate::store) fn apply_row(
 ) -> u64 {
     let mark = mark.filter(|mark| !mark.frozen);
     let EntryRef { group: number, key, item, slot } = overlay.staged(staged);
-    let bytes = (key.len() + item.map_or(0, <[u8]>::len)) as u64;
+    let bytes =
+        if rows::is_reserved(key) { 0 } else { (key.len() + item.map_or(0, <[u8]>::len)) as u64 };
     if let Some(trim) = Trim::of(Write { key, item }) {
         let (first, end) = own_part(trim, id, lineage);
         overlay.abandon(staged);
@@ -167,10 +169,9 @@ impl Groups {
         hash: KeyHash,
         overlay: &mut Overlay,
     ) {
-        let (state, is_reserved) =
-            (self.get_mut(group), rows::is_reserved(overlay.staged(staged).key));
-        let bytes = apply_row(overlay, (state.id, state.lineage.as_deref()), None, staged, hash);
-        state.written.applied += if is_reserved { 0 } else { bytes };
+        let state = self.get_mut(group);
+        state.written.applied +=
+            apply_row(overlay, (state.id, state.lineage.as_deref()), None, staged, hash);
     }
 
     /// See [`Store::request_digest`](crate::store::Store::request_digest).

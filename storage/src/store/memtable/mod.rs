@@ -294,8 +294,8 @@ impl Memtable {
             state.has_reserved |= is_reserved;
             self.overlay.set_slot(staged, slot);
             let owner = (state.id, state.lineage.as_deref());
-            let bytes = apply_row(&mut self.overlay, owner, mark.as_deref_mut(), staged, hash);
-            state.written.applied += if is_reserved { 0 } else { bytes };
+            state.written.applied +=
+                apply_row(&mut self.overlay, owner, mark.as_deref_mut(), staged, hash);
         }
         state.changed = true;
     }
@@ -379,8 +379,8 @@ impl Memtable {
                     }
                     let mark = member.digest_mark.as_mut();
                     let owner = (id, state.lineage.as_deref());
-                    let bytes = apply_row(&mut self.overlay, owner, mark, staged, hash);
-                    state.written.applied += if is_reserved { 0 } else { bytes };
+                    state.written.applied +=
+                        apply_row(&mut self.overlay, owner, mark, staged, hash);
                 } else {
                     self.overlay.abandon(staged);
                     pages.space_mut().give_back(runs);
