@@ -1,7 +1,7 @@
 //! One rollback after another of a table of its own, beside a writer and amid the run's faults (**Rule (rollback)**).
 //!
 //! ```text
-//!   fill ─► the target's time ─► bad puts and deletes ─► mark ─► the rollback, and puts of new values ─► checked
+//!   fill ─► the target's time ─► bad puts and deletes ─► mark ─► the rollback, and puts and deletes ─► checked
 //! ```
 //!
 //! Every put of the operator has a value of its own, and its deletes are of keys that the target has. So the chosen
@@ -109,7 +109,7 @@ impl Operator {
                 _ => continue,
             };
             let key = self.host.random() as usize % (KEYS / CONTENDED_ONE_IN) * CONTENDED_ONE_IN;
-            self.write_key(table, key, false).await;
+            self.write_key(table, key, key < FILLED && self.host.random().is_multiple_of(3)).await;
         }
     }
 
@@ -217,7 +217,7 @@ impl World {
             .filter(|it| !archiving.chosen.is_child(*it));
         let (history, mut differing, mut contended) =
             (archiving.chosen.writes(&founded.collect()), 0, 0);
-        for name in (0..KEYS).map(items::entry_name) {
+        for (number, name) in (0..KEYS).map(items::entry_name).enumerate() {
             let mut key = KeyBuf::new();
             key.set_partition(&table.hash_seed, name.as_bytes()).expect("it is short");
             let writes =
@@ -226,8 +226,13 @@ impl World {
             let (target, marked) = (at(rollback.target_micros), at(rollback.mark_micros));
             let is_due = target != marked
                 && (request.keys.is_empty() || request.keys.iter().any(|it| it == name.as_bytes()));
-            let (mut current, mut is_contended, name) = (marked, false, &*name);
-            for write in writes.iter().filter(|it| it.micros > rollback.mark_micros) {
+            // A late delete of the previous round has removed the key from the target, so the writer's deletes look like
+            // the rollback's.
+            let is_ambiguous = number < FILLED && target.is_none();
+            let (mut current, mut is_contended, name) = (marked, is_ambiguous, &*name);
+            for write in
+                writes.iter().filter(|it| it.micros > rollback.mark_micros && !is_ambiguous)
+            {
                 match write.item == target {
                     true if !is_due => {
                         return Err(format!(
