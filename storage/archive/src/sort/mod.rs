@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
-use std::io::{self, BufWriter, Cursor, SeekFrom, Write as _};
+use std::io::{self, BufWriter, Cursor, Read as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -177,9 +177,11 @@ impl Reader {
             let (mut file, kept) = (self.sorted.file.borrow_mut(), self.buffer.len());
             let unread = &mut self.sorted.range;
             let read = (unread.end - unread.start).min(BUFFER_BYTES as u64);
-            self.buffer.resize(kept + read as usize, 0);
             file.seek(SeekFrom::Start(unread.start))?;
-            file.read_exact(&mut self.buffer[kept..])?;
+            self.buffer.reserve_exact(read as usize);
+            if (&mut *file).take(read).read_to_end(&mut self.buffer)? as u64 != read {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
             unread.start += read;
             if read == 0 {
                 return if kept == 0 {
