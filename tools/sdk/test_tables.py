@@ -120,6 +120,16 @@ class Capacity(Case):
         table.update(BillingMode="PAY_PER_REQUEST")
         self.assertEqual(self.throttle_of(self.dev, table.name)["Error"]["Code"], "ProvisionedThroughputExceededException")
 
+    def test_an_on_demand_table_under_an_operators_limit_gets_an_index_within_that_limit(self):
+        table = self.create()
+        limited = forebay("admin", "table", "--node", self.dev.node, table.name, "--read-units", "7", "--write-units", "5")
+        self.assertEqual(limited.returncode, 0, limited.stderr)
+        index = {"IndexName": "by-g", "KeySchema": [{"AttributeName": "g", "KeyType": "HASH"}], "Projection": {"ProjectionType": "ALL"}}
+        table.update(AttributeDefinitions=[{"AttributeName": "g", "AttributeType": "S"}], GlobalSecondaryIndexUpdates=[{"Create": index}])
+        described = self.dev.client.describe_table(TableName=table.name)["Table"]
+        units = [it["ProvisionedThroughput"]["ReadCapacityUnits"] for it in [described, *described["GlobalSecondaryIndexes"]]]
+        self.assertEqual(units, [7, 7])
+
     def test_a_standalone_node_throttles_on_request_and_keeps_settings_when_it_grows(self):
         dev = Dev("--nodes", "1", "--throttle")
         self.addCleanup(dev.remove)

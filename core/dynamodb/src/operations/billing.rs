@@ -58,7 +58,7 @@ impl Table {
     }
 
     pub(super) fn billing_mode(&self) -> &'static str {
-        if self.billing() == Capacity::OnDemand { "PAY_PER_REQUEST" } else { "PROVISIONED" }
+        if self.binding_billing() == Capacity::OnDemand { "PAY_PER_REQUEST" } else { "PROVISIONED" }
     }
 
     /// Adds the billing mode, the throughput and the table class to a `TableDescription`.
@@ -68,7 +68,7 @@ impl Table {
         status: &str,
         context: &Context,
     ) {
-        let (billing, history) = (self.billing(), self.settings.history);
+        let (billing, history) = (self.binding_billing(), self.settings.history);
         describe_throughput(description, Some(billing));
         self.describe_limits(description, None, status);
         // A table that was never on demand has no summary.

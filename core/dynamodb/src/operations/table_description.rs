@@ -119,12 +119,17 @@ impl Table {
         Ok(Table { quota: SettingsReply::quota(item), ..Table::new(record, settings) })
     }
 
-    /// An operator's limit, or else what was declared; for a table that was created natively, what is enforced.
+    /// What was declared; for a table that was created natively, what is enforced. Updates are checked against it.
     pub(super) fn billing(&self) -> Capacity {
-        match self.operator_limit.or(self.settings.declared_capacity).or(self.record.capacity) {
+        match self.settings.declared_capacity.or(self.record.capacity) {
             Some(provisioned @ Capacity::Provisioned { .. }) => provisioned,
             _ => Capacity::OnDemand,
         }
+    }
+
+    /// What binds, and so what descriptions show.
+    pub(super) fn binding_billing(&self) -> Capacity {
+        self.operator_limit.unwrap_or_else(|| self.billing())
     }
 
     /// Whether one of its indexes serves reads.
