@@ -104,7 +104,7 @@ async fn roll_back(
     let target_backup = begun.backup.clone();
     if let Some((run, backup)) = run.as_ref().zip(target_backup.as_ref()) {
         console::note(&format!(
-            "run {run} has the backup {backup}, which is older than the run if the table had not changed"
+            "using the backup {backup} of {run}; a run reuses an older backup of a table that has not changed"
         ));
     }
     let what = match keys.len() {

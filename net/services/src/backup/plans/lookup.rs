@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::pin::pin;
 
 use forebay_archive::{Backup, ClusterId, Error, PlanRun, RunRecord};
 use forebay_core::archive::{PlanCommand, RunState, RunSummary};
@@ -68,11 +69,13 @@ impl Catalog {
     /// For a cluster's own plan, it reads no older runs.
     async fn last_complete_run(&self, plan: &str) -> Result<Option<RunSummary>> {
         let newest_first = self.read_runs(self.run_ids().await?.into_iter().rev());
-        let complete =
-            newest_first.try_filter(|it| ready(it.plan == plan && it.state == RunState::Complete));
-        let limit = if self.own.is_some() { 1 } else { usize::MAX };
-        let complete: Vec<_> = complete.take(limit).try_collect().await?;
-        let folders = BTreeSet::from_iter(complete.iter().map(|it| it.cluster));
+        let runs = newest_first.try_filter(|it| ready(it.plan == plan));
+        let is_complete = |run: &RunSummary| run.state == RunState::Complete;
+        if self.own.is_some() {
+            return pin!(runs.try_filter(|it| ready(is_complete(it)))).try_next().await;
+        }
+        let runs: Vec<_> = runs.try_collect().await?;
+        let folders = BTreeSet::from_iter(runs.iter().map(|it| it.cluster));
         if folders.len() > 1 {
             let flags: String = folders.iter().map(|it| format!("\n  --cluster-id {it}")).collect();
             let message = format!(
@@ -80,7 +83,7 @@ impl Catalog {
             );
             return Err(BackupError::new(BackupFault::Invalid, message));
         }
-        Ok(complete.into_iter().next())
+        Ok(runs.into_iter().find(is_complete))
     }
 
     /// The run with this id, or else the last complete run of the plan with this name.
