@@ -164,6 +164,8 @@ fn labels(name: &str, sample: Option<&str>) -> String {
             Some("table, index")
         }
         name if name.starts_with("indexer_region_") => Some("table, region"),
+        "tls_client_certificate_ends_unix_seconds" => Some("name"),
+        "tls_unrestricted_certificate_idle_seconds" => Some("name"),
         _ => None,
     };
     if let Some(listed) = listed {
