@@ -122,7 +122,7 @@ forebay_core::catches! {
     Bug::MarkTablesApart => by_seed(plans, 0, "and the chosen history"),
     Bug::ReuseChangedTable => by_seed(plans, 1, "and the chosen history"),
     Bug::ExpireReusedBackup => by_seed(plans_with_reuse, 0, "has lost its backup"),
-    Bug::ExpireLastRun => by_seed(plans, 1, "last complete run has expired"),
+    Bug::ExpireLastRun => by_seed(plans, 2, "last complete run has expired"),
     Bug::RollBackUnconditionally => by_seed(plans, 0, "has overwritten a later write"),
     Bug::RestoreByRecordTime => by_seed(transactions_and_archive, 1, "gives the balances"),
 }
